@@ -26,7 +26,7 @@ def takes_no_context(create: Callable[..., object]) -> bool:
     """Return True for `create(options)`, perhaps with optional arguments; False for `create(context, options)`."""
     try:
         parameters = signature_of(create).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     positional = [each for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]
     if len(positional) < 2:

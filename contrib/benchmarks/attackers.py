@@ -36,7 +36,7 @@ GOSSIP = channel_id("mpreg", "global", "gossip", "epidemic")
 class Process:
     """`mpreg run` with a configuration. Each node has its own address, so all have the same ports."""
 
-    def __init__(self, name: str, host: str, hub: "Process | None" = None, **security: object) -> None:
+    def __init__(self, name: str, host: str, hub: Process | None = None, **security: object) -> None:
         self.host = host
         ports = {f"{plane}_port": port for plane, port in PORTS.items()}
         config = {

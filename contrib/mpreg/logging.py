@@ -32,6 +32,6 @@ def _node() -> dict[str, object]:
     """The node that runs here; nothing if none does, or several."""
     try:
         node = running_node().api.status().node
-    except (NotFoundError, InvalidInputError):
+    except NotFoundError, InvalidInputError:
         return {}
     return {"node_id": node.id, "region": node.region, "hub_tier": node.hub_tier}

@@ -38,7 +38,7 @@ class Affinity(Struct, frozen=True):
         return ",".join([str(self.cost), *[f"{cost}={name}" for cost, name in self.prefixes]])
 
     @staticmethod
-    def parse(text: str) -> "Affinity":
+    def parse(text: str) -> Affinity:
         """Return the affinity in a header. Raises `InvalidInputError`."""
         if text.count(",") > PREFIXES_MAX:
             raise InvalidInputError(f"affinity: expected at most {PREFIXES_MAX} prefixes, got {text.count(',')}")
@@ -92,7 +92,7 @@ def with_affinity(headers: Mapping[str, str] | None, affinity: Affinity) -> Mapp
         raise InvalidInputError(f"affinity: expected an Affinity, got {type(affinity).__name__}; use `affinity_of`")
     try:
         text = str(affinity)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise InvalidInputError("affinity: expected pairs of a cost and a hash as its prefixes") from None
     Affinity.parse(text)
     return {**(headers or {}), HEADER: text}

@@ -119,7 +119,7 @@ class Instance(Struct, frozen=True, kw_only=True):
         """True if it is healthy, and not ejected."""
         return self.status == "healthy" and self.breaker not in ("open", "half_open")
 
-    def steady(self, rtt_ms: float | None = None) -> "Instance":
+    def steady(self, rtt_ms: float | None = None) -> Instance:
         """Return it without the figures that change with its traffic, which must not wake a watch.
 
         :meta private:

@@ -67,11 +67,11 @@ class HealthCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
     status: ClusterStatus | None = None
     output: str = ""
 
-    def definition(self) -> "HealthCheck":
+    def definition(self) -> HealthCheck:
         """Return it without its result."""
         return replace(self, status=None, output="")
 
-    def redacted(self) -> "HealthCheck":
+    def redacted(self) -> HealthCheck:
         """Return it without the headers and the body, which may hold credentials."""
         return replace(self, headers=(), body="") if self.headers or self.body else self
 

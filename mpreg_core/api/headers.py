@@ -45,7 +45,7 @@ class Headers(dict[str, str]):
     def __hash__(self) -> int:  # type: ignore[override]  # messages and replies can be members of a set
         return hash(frozenset(self.items()))
 
-    def __reduce__(self) -> tuple[type["Headers"], tuple[dict[str, str]]]:
+    def __reduce__(self) -> tuple[type[Headers], tuple[dict[str, str]]]:
         return Headers, (dict(self),)
 
     def _refuse(self, *args: Any, **options: Any) -> NoReturn:

@@ -7,11 +7,9 @@ from typing import (
     TYPE_CHECKING,
     Any,
     ClassVar,
-    Generic,
     Protocol,
     TypeAlias,
     TypedDict,
-    TypeVar,
     Unpack,
     cast,
     overload,
@@ -30,7 +28,6 @@ if TYPE_CHECKING:
 else:
     TypeForm = type
     Json = Any  # msgspec decodes no such union; what it decodes from JSON is this by itself
-T = TypeVar("T", default=Any)
 ANYTHING: Any = Any
 """The default of a parameter that takes a type."""
 Body: TypeAlias = Json | bytes
@@ -120,7 +117,7 @@ class Response(Struct, frozen=True):
     headers: Mapping[str, str] = NO_HEADERS
 
 
-class Message(Struct, Generic[T], frozen=True, dict=True):
+class Message[T = Any](Struct, frozen=True, dict=True):
     """A published message. `origin` is the node at which it was published.
 
     `receivers` tells the publisher of an at-least-once message for how many it was stored. Each subscriber at the
@@ -172,10 +169,12 @@ class Requesting(Protocol):
     ) -> Reply: ...
 
     @overload
-    async def __call__(self, service: str, payload: Payload, *, reply: type[T], **how: Unpack[RequestOptions]) -> T: ...
+    async def __call__[T = Any](
+        self, service: str, payload: Payload, *, reply: type[T], **how: Unpack[RequestOptions]
+    ) -> T: ...
 
     @overload
-    async def __call__(
+    async def __call__[T = Any](
         self, service: str, payload: Payload, *, reply: TypeForm[T], **how: Unpack[RequestOptions]
     ) -> T: ...
 
@@ -200,12 +199,12 @@ class NodeRequesting(Protocol):
     ) -> Reply: ...
 
     @overload
-    async def __call__(
+    async def __call__[T = Any](
         self, service: str, payload: Payload, *, reply: type[T], **how: Unpack[NodeRequestOptions]
     ) -> T: ...
 
     @overload
-    async def __call__(
+    async def __call__[T = Any](
         self, service: str, payload: Payload, *, reply: TypeForm[T], **how: Unpack[NodeRequestOptions]
     ) -> T: ...
 
@@ -274,7 +273,7 @@ class MessagesApi(Protocol):
     ) -> Message:
         """Publish a message. With `at_least_once`, each hop stores it until the next hop has it."""
 
-    def subscribe(
+    def subscribe[T = Any](
         self, pattern: str, kind: TypeForm[T] = ANYTHING, *, queue: str = ""
     ) -> AbstractAsyncContextManager[AsyncIterator[Message[T]]]:
         """Subscribe to a topic pattern, such as `orders.#`. Each message goes to one member of a `queue` group."""

@@ -2,16 +2,14 @@
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from enum import Enum
-from typing import Any, Generic, Literal, Never, Protocol, TypeAlias, TypeVar, cast
+from typing import Any, Literal, Never, Protocol, TypeAlias, cast
 
 from msgspec import Struct
 
 from mpreg_core.api.messages import ANYTHING as ANYTHING
-from mpreg_core.api.messages import Json, T, TypeForm, Value
+from mpreg_core.api.messages import Json, TypeForm, Value
 from mpreg_core.errors import NoQuorumError
 from mpreg_core.ids import PoolId
-
-D = TypeVar("D", default=Never)
 
 Scope = Literal["pool", "region", "federation"]
 Consistency = Literal["eventual", "linearizable"]
@@ -22,7 +20,7 @@ PolicyName: TypeAlias = str
 """A `StatePolicy`. For a plugin's policy it is `custom:<name>`, with the name of its `MergePolicySpec`."""
 
 
-NOTHING: "Never" = cast(Never, object())
+NOTHING: Never = cast(Never, object())
 """No `default`."""
 
 
@@ -39,7 +37,7 @@ DEFAULT_SCOPE: Scope = cast("Scope", DefaultScope.DEFAULT_SCOPE)
 """The scope of a call that names none: the node's `federation.default_scope`. A client uses that of its first hub."""
 
 
-class StateEntry(Struct, Generic[T], frozen=True):
+class StateEntry[T = Any](Struct, frozen=True):
     """A key with its value and metadata.
 
     - `version`: an opaque string that changes with the value. Pass it as `if_version`.
@@ -67,7 +65,7 @@ class StateEntry(Struct, Generic[T], frozen=True):
     note: str = ""
 
 
-class StateChange(Struct, Generic[T], frozen=True):
+class StateChange[T = Any](Struct, frozen=True):
     """A replicated key changed. `entry` is the new entry, or None if the key was removed."""
 
     revision: int
@@ -195,7 +193,7 @@ class KeysApi(Protocol):
             await client.state.delete("owners/shard-1", if_version=entry.version)
         """
 
-    async def get(
+    async def get[T = Any](
         self,
         key: str,
         kind: TypeForm[T] = ANYTHING,
@@ -276,9 +274,9 @@ class KeysApi(Protocol):
             await client.state.renew("owners/shard-2", entry.index)
         """
 
-    def watch(
-        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = DEFAULT_SCOPE
-    ) -> "AsyncIterator[T | D]":
+    def watch[T = Any, D = Never](
+        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: D = NOTHING, scope: Scope = DEFAULT_SCOPE
+    ) -> AsyncIterator[T | D]:
         """Watch a key: yield its current value, then each new one. The watch survives a failover.
 
         It never misses the last value, and never goes back to an older one. It may skip intermediate values, because
@@ -300,7 +298,7 @@ class KeysApi(Protocol):
                 break
         """
 
-    def watch_prefix(
+    def watch_prefix[T = Any](
         self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = DEFAULT_SCOPE
     ) -> AsyncIterator[StateChange[T]]:
         """Watch all keys with a prefix: yield the current entries, then each change, with the guarantees of `watch`.
@@ -338,7 +336,7 @@ class StateApi(KeysApi, Protocol):
         entries, revision = node.state.list("local/")
     """
 
-    def list(
+    def list[T = Any](
         self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
     ) -> tuple[Sequence[StateEntry[T]], int]:
         """List the local entries whose keys start with a prefix.

@@ -2,13 +2,11 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from msgspec import Struct
 
 from mpreg_core.api.identity import Identity
-
-OptionsT = TypeVar("OptionsT", bound=Struct)
 
 ANYBODY = Identity("anybody", "admin")
 """The identity of every caller if authentication is off."""
@@ -29,7 +27,7 @@ class Authenticator(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AuthenticationSpec(Generic[OptionsT]):
+class AuthenticationSpec[OptionsT: Struct]:
     """An authentication method, which `security.authentication.method` selects by its `name`.
 
     - `summary`: one line for `mpreg plugins list`.

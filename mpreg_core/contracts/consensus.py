@@ -6,7 +6,7 @@ from typing import Protocol
 from msgspec import Struct
 
 from mpreg_core.contracts.effects import Effects
-from mpreg_core.contracts.machine import Machine, MessageT
+from mpreg_core.contracts.machine import Machine
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId
 
@@ -99,7 +99,7 @@ class CatchUp(Struct, frozen=True):
     unit: str
 
 
-class ConsensusEngine(Machine[MessageT], Protocol[MessageT]):
+class ConsensusEngine[MessageT: Struct](Machine[MessageT], Protocol):
     """Emits `Decided` at the member that proposed, when its proposal ends, and at every member if it is committed.
 
     - `committed` and `rejected` are final, and come once. `timeout` means undecided: one of the other two may follow.

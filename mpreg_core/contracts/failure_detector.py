@@ -8,8 +8,10 @@ incarnation. A detector may also send verdicts in its own messages, as SWIM does
 from collections.abc import Sequence
 from typing import Literal, Protocol
 
+from msgspec import Struct
+
 from mpreg_core.contracts.effects import Effects
-from mpreg_core.contracts.machine import Machine, MessageT
+from mpreg_core.contracts.machine import Machine
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId
 
@@ -30,7 +32,7 @@ member says that the peer is gone.
 """
 
 
-class FailureDetector(Machine[MessageT], Protocol[MessageT]):
+class FailureDetector[MessageT: Struct](Machine[MessageT], Protocol):
     """Emits `Verdict` if its opinion of a member changes, and `RoundTrip` if it has measured one.
 
     It watches the members that are alive or suspect. If a failed member responds, its verdict is `alive`.

@@ -9,15 +9,13 @@ than the body. If it raises, that request gets 500.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias
 
 from msgspec import Struct
 
 from mpreg_core.api.affinity import Affinity
 from mpreg_core.api.catalog import Instance
 from mpreg_core.api.identity import Principal
-
-OptionsT = TypeVar("OptionsT", bound=Struct | None)
 
 
 def _no_header(name: str) -> str | None:
@@ -130,7 +128,7 @@ class GatewayContext:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GatewayRouteSpec(Generic[OptionsT]):
+class GatewayRouteSpec[OptionsT: Struct | None]:
     """A route, which `plugins.options.gateway.routes` selects by its `name`.
 
     - `summary`: one line for `mpreg plugins list`.

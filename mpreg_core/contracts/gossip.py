@@ -10,7 +10,7 @@ from typing import Protocol
 from msgspec import Struct
 
 from mpreg_core.contracts.effects import Effects
-from mpreg_core.contracts.machine import Machine, MessageT
+from mpreg_core.contracts.machine import Machine
 from mpreg_core.contracts.members import Member
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import NodeId
@@ -72,7 +72,7 @@ class Replica(Protocol):
         """The kept item of a key."""
 
 
-class GossipStrategy(Machine[MessageT], Protocol[MessageT]):
+class GossipStrategy[MessageT: Struct](Machine[MessageT], Protocol):
     """Emits `Delivered` once for each item that arrives and is new here. The order does not matter.
 
     A strategy may have `repair_bytes() -> int`: the size of the missing items that it is fetching. A watch or a backup

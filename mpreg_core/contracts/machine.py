@@ -13,17 +13,15 @@ The conformance kit checks these rules:
 - Sort a set of ids before you iterate over it: the order of a set changes with the hash seed.
 """
 
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from msgspec import Struct
 
 from mpreg_core.contracts.effects import Effects
 from mpreg_core.ids import NodeId
 
-MessageT = TypeVar("MessageT", bound=Struct, contravariant=True)
 
-
-class Machine(Protocol[MessageT]):
+class Machine[MessageT: Struct](Protocol):
     """The protocol of all strategies but transports: a pure state machine."""
 
     def on_message(self, now_ns: int, sender: NodeId, message: MessageT) -> Effects:

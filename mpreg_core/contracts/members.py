@@ -54,11 +54,11 @@ class NetworkCoordinates(Struct, frozen=True, array_like=True):
     height_us: Annotated[int, Meta(ge=0, le=100_000_000)]
     error_permille: Annotated[int, Meta(ge=0, le=1500)]
 
-    def apart_us(self, other: "NetworkCoordinates") -> float:
+    def apart_us(self, other: NetworkCoordinates) -> float:
         """The distance of the two points."""
         return sqrt((self.x_us - other.x_us) ** 2 + (self.y_us - other.y_us) ** 2 + (self.z_us - other.z_us) ** 2)
 
-    def round_trip_ns(self, other: "NetworkCoordinates") -> int:
+    def round_trip_ns(self, other: NetworkCoordinates) -> int:
         """The round trip between the two nodes, as an estimate."""
         return round((self.apart_us(other) + self.height_us + other.height_us) * 1000)
 

@@ -12,7 +12,6 @@ from msgspec import Struct
 
 from mpreg_core.contracts.consensus import ConsensusEngine
 from mpreg_core.contracts.effects import Effects
-from mpreg_core.contracts.machine import MessageT
 from mpreg_core.ids import NodeId, PoolId
 
 
@@ -38,7 +37,7 @@ class Outside(Protocol):
         """A member asks. Return the answers, each with the member that gets it."""
 
 
-class AskingEngine(ConsensusEngine[MessageT], Protocol[MessageT]):
+class AskingEngine[MessageT: Struct](ConsensusEngine[MessageT], Protocol):
     """A consensus engine whose spec has a `companion`.
 
     The external system may lose decisions, as etcd does in a restore. An engine with a `Horizon` may then have

@@ -11,7 +11,7 @@ from typing import Literal, Protocol, TypeAlias
 from msgspec import Struct
 
 from mpreg_core.contracts.effects import Effects
-from mpreg_core.contracts.machine import Machine, MessageT
+from mpreg_core.contracts.machine import Machine
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId, PoolTier, Region
 
@@ -63,7 +63,7 @@ class Refuse(Struct, frozen=True):
 Route: TypeAlias = Local | Forward | Refuse
 
 
-class Router(Machine[MessageT], Protocol[MessageT]):
+class Router[MessageT: Struct](Machine[MessageT], Protocol):
     """Emits `RouteChanged` if a next hop changes. `route` runs for every request, so microseconds matter."""
 
     def on_view(self, now_ns: int, view: View) -> Effects:

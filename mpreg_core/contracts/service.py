@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
@@ -15,8 +15,6 @@ from mpreg_core.names import Endpoint
 
 if TYPE_CHECKING:
     from anyio.abc import TaskStatus
-
-OptionsT = TypeVar("OptionsT", bound=Struct)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +57,7 @@ class ServiceContext:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServiceSpec(Generic[OptionsT]):
+class ServiceSpec[OptionsT: Struct]:
     """A service. It runs beside the node until it is cancelled, and then closes what it has open.
 
     - `options`: as those of a strategy. The configuration has them under `plugins.options.<name>`.

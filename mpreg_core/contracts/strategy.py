@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from random import Random
-from typing import Any, ClassVar, Generic, TypeVar, cast
+from typing import Any, ClassVar, cast
 
 from msgspec import Struct
 
@@ -28,9 +28,6 @@ from mpreg_core.ids import Family, PoolId, PoolTier
 
 API_MINOR = 0
 """The minor version of this contract; its major is in the entry-point group `mpreg.v1`."""
-
-OptionsT = TypeVar("OptionsT", bound=Struct)
-MessageT = TypeVar("MessageT", bound=Struct)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +83,7 @@ class ConsensusContext(StrategyContext):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StrategySpec(Generic[OptionsT]):
+class StrategySpec[OptionsT: Struct]:
     """The description of a strategy of any family.
 
     - `name`: the name in the configuration, unique in its family. Lower case, digits, `_`, `-`.
@@ -114,7 +111,7 @@ class StrategySpec(Generic[OptionsT]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FailureDetectorSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
+class FailureDetectorSpec[OptionsT: Struct, MessageT: Struct](StrategySpec[OptionsT]):
     """A failure detector. `messages`: tagged, array-like Structs that only gain fields. `create` builds the machine."""
 
     family: ClassVar[Family] = "failure_detector"
@@ -123,7 +120,7 @@ class FailureDetectorSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class GossipSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
+class GossipSpec[OptionsT: Struct, MessageT: Struct](StrategySpec[OptionsT]):
     """A gossip strategy."""
 
     family: ClassVar[Family] = "gossip"
@@ -132,7 +129,7 @@ class GossipSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ConsensusSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
+class ConsensusSpec[OptionsT: Struct, MessageT: Struct](StrategySpec[OptionsT]):
     """A consensus engine.
 
     If something outside of the pool decides, the engine is an `AskingEngine`. Then `companion` does what it asks: the
@@ -148,7 +145,7 @@ class ConsensusSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RouterSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
+class RouterSpec[OptionsT: Struct, MessageT: Struct](StrategySpec[OptionsT]):
     """A router. `messages` may be empty."""
 
     family: ClassVar[Family] = "routing"
@@ -157,7 +154,7 @@ class RouterSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BalancerSpec(StrategySpec[OptionsT], Generic[OptionsT]):
+class BalancerSpec[OptionsT: Struct](StrategySpec[OptionsT]):
     """A balancer, and what it uses. The node does no work for what it does not declare.
 
     - `follows_shares`: while the candidates are free and alike, it gives each its `share`, whatever the request. Only
@@ -192,7 +189,7 @@ class BalancerSpec(StrategySpec[OptionsT], Generic[OptionsT]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class TransportSpec(StrategySpec[OptionsT], Generic[OptionsT]):
+class TransportSpec[OptionsT: Struct](StrategySpec[OptionsT]):
     """A transport.
 
     - `proves_source`: a sender cannot forge a frame's `source`, so a reply to that address reaches only the sender.

@@ -171,7 +171,7 @@ class TransportContext:
 
     node: str = ""
     federation: str = ""
-    tls: "Tls | None" = None
+    tls: Tls | None = None
     dual_stack: bool = False
 
 

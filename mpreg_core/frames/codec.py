@@ -3,15 +3,13 @@
 from collections.abc import Callable
 from functools import cache, reduce
 from operator import or_
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import Raw, Struct
 
 from mpreg_core.errors import ProtocolError
 from mpreg_core.limits import FRAME_BYTES_MAX, WIRE_VERSION
-
-BodyT = TypeVar("BodyT")
 
 CLIENT_CHANNEL = 2
 """Between a node and its clients, on the routing plane."""
@@ -65,7 +63,7 @@ class MessageDecoder:
         return message
 
 
-class ChannelFrame(Struct, Generic[BodyT], array_like=True, gc=False):
+class ChannelFrame[BodyT](Struct, array_like=True, gc=False):
     """An `Envelope` whose body is decoded."""
 
     version: int

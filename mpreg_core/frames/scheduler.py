@@ -56,11 +56,11 @@ class FlowQueue:
 
     key: Hashable
     index: int
-    last: "Outgoing" = field(init=False)
-    unsent: "deque[Outgoing]" = field(default_factory=deque)
+    last: Outgoing = field(init=False)
+    unsent: deque[Outgoing] = field(default_factory=deque)
     number: int = 0
     recent_bytes: int = 0
-    laggard: "Outgoing | None" = None
+    laggard: Outgoing | None = None
     band: int | None = None
 
 
@@ -79,8 +79,8 @@ class Outgoing:
     number: int = 0
     follows: int = 0
     carrier: object = None
-    awaits: "list[Outgoing] | None" = None
-    waiters: "list[Outgoing]" = field(default_factory=list)
+    awaits: list[Outgoing] | None = None
+    waiters: list[Outgoing] = field(default_factory=list)
 
 
 class _FairQueue:

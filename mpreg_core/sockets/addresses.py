@@ -30,7 +30,7 @@ def digits(to: Endpoint, family: int, kind: int) -> Address | None:
     flags = socket.AI_NUMERICHOST | (socket.AI_V4MAPPED if family == socket.AF_INET6 else 0)
     try:
         found = socket.getaddrinfo(to.host, to.port, family, kind, flags=flags)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return Address(found[0][0], cast(SockAddr, found[0][4]))
 

@@ -8,16 +8,13 @@ import os
 import socket
 from contextvars import ContextVar
 from io import FileIO
-from typing import TypeVar
 from weakref import WeakSet
-
-MarkedT = TypeVar("MarkedT", bound=socket.socket | FileIO)
 
 _marked: WeakSet[socket.socket | FileIO] = WeakSet()
 _child_closes_all = ContextVar("child_closes_all", default=False)
 
 
-def not_inherited(made: MarkedT) -> MarkedT:
+def not_inherited[MarkedT: socket.socket | FileIO](made: MarkedT) -> MarkedT:
     """Mark a socket or file to be closed in the child of a fork, and return it. The parent is not affected."""
     _marked.add(made)
     return made

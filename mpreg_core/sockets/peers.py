@@ -28,7 +28,7 @@ async def to_node(to: Endpoint, tls: Tls | None) -> tuple[socket.socket, Identit
         return connected, None
     try:
         return await _secured(connected, tls, None)
-    except (OSError, ForbiddenError):
+    except OSError, ForbiddenError:
         if not tls.optional:
             raise
     return await dial(to), None
@@ -71,7 +71,7 @@ async def _secured(connected: socket.socket, tls: Tls, came_on: Plane | None) ->
         if came_on != "routing" and (identity is None or not identity.is_node):  # that plane has clients, too
             who = identity.subject[:100] if identity is not None else "nobody"
             raise ForbiddenError(f"expected the certificate of a node, got that of {who}")
-    except (OSError, ForbiddenError):
+    except OSError, ForbiddenError:
         secured.close()
         raise
     return secured, identity

@@ -2,14 +2,11 @@
 
 import zlib
 from collections.abc import Callable
-from typing import TypeVar
 
 from msgspec import Struct
 
 from mpreg_core.frames.codec import DECODE_ERRORS, encode_body
 from mpreg_core.limits import FRAME_BYTES_MAX
-
-MessageT = TypeVar("MessageT")
 
 MESSAGE_BYTES_MIN = 2048
 """A smaller message is not worth compressing."""
@@ -26,7 +23,7 @@ def compress(message: Struct) -> bytes | None:
     return packed if len(packed) * 8 < len(data) * 7 else None
 
 
-def decompress(packed: bytes, decode: Callable[[bytes], MessageT]) -> MessageT | None:
+def decompress[MessageT](packed: bytes, decode: Callable[[bytes], MessageT]) -> MessageT | None:
     """Undo `compress`, with a decoder of msgspec. None if the message is invalid, or larger than a frame."""
     inflate = zlib.decompressobj()
     try:

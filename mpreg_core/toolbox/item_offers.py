@@ -62,7 +62,7 @@ class Offer(Struct, frozen=True, array_like=True, tag=32):
     repair: bool = False
 
     @classmethod
-    def of(cls, items: Sequence[Item], *, repair: bool = False) -> "list[Offer]":
+    def of(cls, items: Sequence[Item], *, repair: bool = False) -> list[Offer]:
         """Return the messages that offer these items."""
         versions = tuple(Offered(it.key, it.stamp, _size(it), it.kept) for it in items)
         return [cls(versions[at : at + ENTRIES_MAX], repair) for at in range(0, len(versions), ENTRIES_MAX)]

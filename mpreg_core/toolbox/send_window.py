@@ -8,12 +8,8 @@ message behind the chunks. If its response comes and theirs has not, they are lo
 """
 
 from collections.abc import Hashable, Iterator
-from typing import Generic, TypeVar
 
 from mpreg_core.units import NS_PER_MS
-
-Chunk = TypeVar("Chunk", bound=Hashable)
-Content = TypeVar("Content")
 
 WINDOW_BYTES_MIN = 64 * 1024
 WINDOW_BYTES_MAX = 4 * 1024 * 1024
@@ -25,12 +21,12 @@ DELAY_NS = 200 * NS_PER_MS
 CHUNKS_PER_WINDOW = 4
 
 
-def pop_lost(unanswered: dict[int, Content], answered: int) -> list[Content]:
+def pop_lost[Content](unanswered: dict[int, Content], answered: int) -> list[Content]:
     """Remove and return the chunks with a lower number than one whose response has come."""
     return [unanswered.pop(number) for number in [*unanswered] if number < answered]
 
 
-class SendWindow(Generic[Chunk]):
+class SendWindow[Chunk: Hashable]:
     """The chunks in flight to or from one peer, oldest first, and a `limit` on their bytes.
 
     The limit doubles in each round trip that fills it and adds little delay. It loses a quarter in one that adds more.

@@ -2,14 +2,11 @@
 
 from heapq import heappop, heappush
 from itertools import count
-from typing import Generic, TypeVar
 
 from mpreg_core.units import NEVER_NS
 
-Key = TypeVar("Key")
 
-
-class Timers(Generic[Key]):
+class Timers[Key]:
     """Deadlines by key. Each key has at most one.
 
     Of two keys with the same deadline, the one that got it first comes first. `due_ns` is a lower bound of the earliest

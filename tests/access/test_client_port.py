@@ -158,7 +158,7 @@ async def is_allowed(call):
         await call
     except ForbiddenError:
         return False
-    except (InvalidInputError, mp.RequestTimeoutError):
+    except InvalidInputError, mp.RequestTimeoutError:
         return None
     except MpregError:
         pass

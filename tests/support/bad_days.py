@@ -178,7 +178,7 @@ class Day:
     def now_s(self) -> float:
         return float(self.world.now_ns / 1e9)
 
-    def start(self, program: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def start(self, program: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         self._programs.append(self.loop.create_task(program))
         return self._programs[-1]
 
@@ -206,7 +206,7 @@ class Day:
         self.world.network.heal()
         self.is_calm = True
 
-    def __enter__(self) -> "Day":
+    def __enter__(self) -> Day:
         self._ended: list[Process] = []
         return self
 

@@ -26,7 +26,7 @@ class BusOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 class Bus:
     """Carries frames inside this process, for whoever listens under an address."""
 
-    stops: ClassVar[dict[Endpoint, "Bus"]] = {}
+    stops: ClassVar[dict[Endpoint, Bus]] = {}
 
     def __init__(self, context, options):
         self.node, self.carried, self.closed = context.node, 0, anyio.Event()

@@ -73,7 +73,7 @@ class Verdict:
 class Statement:
     """A top-level statement. An import of several names is one statement for each name."""
 
-    module: "Module"
+    module: Module
     node: ast.stmt
     name: str = ""
     imported: str = ""

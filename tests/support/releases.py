@@ -28,7 +28,7 @@ def extract(commit, folder, *paths):
     try:
         words = ("git", "-C", str(ROOT), "archive", commit, *paths)
         archive = subprocess.run(words, capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip(f"git does not have the release {commit} here")
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
         files.extraction_filter = getattr(tarfile, "data_filter", None)

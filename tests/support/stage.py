@@ -176,7 +176,7 @@ class Stage:
             self._start(text, log, {"MPREG_NETWORK__LISTEN_HOST": self.hosts[node]})
         self._starting.append(node)
 
-    def _start(self, text: str, out: Any, env: dict[str, str]) -> "subprocess.Popen[bytes]":
+    def _start(self, text: str, out: Any, env: dict[str, str]) -> subprocess.Popen[bytes]:
         started = subprocess.Popen(
             ["bash", "-e", "-o", "pipefail", "-c", self.here(text)],
             cwd=self.root, env=self.env | env, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True,

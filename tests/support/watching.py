@@ -30,7 +30,7 @@ class Watcher(threading.Thread):
         while not self.stop.is_set():
             try:
                 self._follow()
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 self.stop.wait(0.1)
 
     def _follow(self):

@@ -27,7 +27,7 @@ class Rpc:
         self._seq = 0
 
     @classmethod
-    async def connect(cls, port: int) -> "Rpc":
+    async def connect(cls, port: int) -> Rpc:
         """Raises `OSError` while the agent does not listen."""
         rpc = cls(*await asyncio.open_connection("127.0.0.1", port))
         await rpc.ask("handshake", {"Version": 1})

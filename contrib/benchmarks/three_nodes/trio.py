@@ -197,5 +197,5 @@ class Trio(Servers):
     async def _try(self, at: int) -> bool:
         try:
             return await asyncio.wait_for(self.write_once(at), ANSWER_S)
-        except (OSError, TimeoutError):
+        except OSError, TimeoutError:
             return False

@@ -48,7 +48,7 @@ class ProductionConfig:
         named = {key: getattr(self, name) for name, key in KEYS.items()}
         return load_config(self.config_path, overrides={**named, **self.settings})
 
-    def having(self, settings: Mapping[str, object]) -> "ProductionConfig":
+    def having(self, settings: Mapping[str, object]) -> ProductionConfig:
         """Return a copy with other values for some keys. None leaves a key as it is."""
         given = {key: value for key, value in settings.items() if value is not None}
         return replace(self, settings={**self.settings, **given})

@@ -15,7 +15,7 @@ from mpreg.production.pending import Pending, waiting
 from mpreg_core import Check, InvalidInputError, NodeApi, NotFoundError
 from mpreg_node import Node
 
-_running: dict[str, "ProductionNode"] = {}
+_running: dict[str, ProductionNode] = {}
 
 _applied: dict[int, list[Pending]] = {}
 """The `id` of a living `ProductionConfig` -> what its nodes took at their start. A restart takes that again."""
@@ -42,7 +42,7 @@ class NodeCheck:
 class _PartCheck(NodeCheck):
     """A part of a `ProductionNode`, which need not have started."""
 
-    def __init__(self, node: "ProductionNode", name: str) -> None:
+    def __init__(self, node: ProductionNode, name: str) -> None:
         super().__init__(None, name)
         self._node = node
 
@@ -71,7 +71,7 @@ class ProductionNode:
         self._has_started = False
         self._ended = anyio.Event()
 
-    async def __aenter__(self) -> "ProductionNode":
+    async def __aenter__(self) -> ProductionNode:
         self._tasks = anyio.create_task_group()
         await self._tasks.__aenter__()
         try:

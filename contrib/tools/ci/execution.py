@@ -198,5 +198,5 @@ def read_json(path: Path) -> dict[str, Any]:
     """A JSON file. It is empty if the command ended before it had written the file."""
     try:
         return dict(json.loads(path.read_text()))
-    except (FileNotFoundError, json.JSONDecodeError):
+    except FileNotFoundError, json.JSONDecodeError:
         return {}

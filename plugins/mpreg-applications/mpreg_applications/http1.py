@@ -40,7 +40,7 @@ class Url:
             credentials = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
             self.headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
 
-    async def connect(self, network: Network, trust: Trust = VERIFIED) -> "Connection":
+    async def connect(self, network: Network, trust: Trust = VERIFIED) -> Connection:
         """Open a connection. Raises `ConnectError`."""
         alpn = "http/1.1" if self._is_tls else ""
         return Connection(self, await network.connect(self._host, self._port, alpn=alpn, trust=trust))

@@ -91,18 +91,7 @@ from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.headers import decode_headers, encode_headers
 from mpreg_core.api.members import MemberSeen
-from mpreg_core.api.messages import (
-    AnyHandler,
-    Handler,
-    Json,
-    Message,
-    Payload,
-    Reply,
-    T,
-    TypeForm,
-    Value,
-    typed_request,
-)
+from mpreg_core.api.messages import AnyHandler, Handler, Json, Message, Payload, Reply, TypeForm, Value, typed_request
 from mpreg_core.api.state import (
     ANYTHING,
     DEFAULT_SCOPE,
@@ -179,7 +168,7 @@ class Client(Federation):
         tls: SSLContext | None = None,
         connect_timeout: float = 5.0,
         drain_timeout: float = 30.0,
-        **unknown: "Never",
+        **unknown: Never,
     ) -> None:
         for option in unknown:
             known = list(inspect.signature(Client).parameters)[1:-1]
@@ -244,7 +233,7 @@ class Client(Federation):
         if self._entered is not None:
             self._entered.own_loop.check()
 
-    async def __aenter__(self) -> "Client":
+    async def __aenter__(self) -> Client:
         if self._entered is not None:
             raise InvalidInputError("the client is connected already: use it, or make another one")
         try:
@@ -536,7 +525,7 @@ class Client(Federation):
             return message
 
     @asynccontextmanager
-    async def subscribe(
+    async def subscribe[T = Any](
         self, pattern: str, kind: TypeForm[T] = ANYTHING, *, queue: str = "", timeout: float = 5.0
     ) -> AsyncIterator[AsyncIterator[Message[T]]]:
         """Subscribe to a topic pattern while the context is open.
@@ -673,7 +662,7 @@ class Client(Federation):
 
     # calls of the hub's internal services (`wire/services.py`); those that change nothing fail over to the next hub
 
-    async def _ask(
+    async def _ask[T = Any](
         self, service: str, call: msgspec.Struct, kind: type[T], timeout: float = 5.0, *, idempotent: bool = False
     ) -> T:
         check_timeout(timeout)
@@ -756,7 +745,7 @@ class Client(Federation):
     async def _remove(self, instance_id: str) -> None:
         await self._change_registration(instance_id, calls.ClustersCall("deregister", id=instance_id), type(None))
 
-    async def _change_registration(self, instance_id: str, call: calls.ClustersCall, kind: type[T]) -> T:
+    async def _change_registration[T = Any](self, instance_id: str, call: calls.ClustersCall, kind: type[T]) -> T:
         """Register or deregister, in order with this client's other calls for the id (`keys/write_order.py`)."""
         key, attached = f"{calls.CLUSTERS}/{instance_id}", self._attached
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import cached_property, partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Unpack, overload
 
 import anyio
 
@@ -30,7 +30,7 @@ from mpreg_core.api.affinity import Affinity, with_affinity
 from mpreg_core.api.catalog import Catalog, InstanceStatus, Service
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.members import MemberSeen
-from mpreg_core.api.messages import MessagesApi, Payload, RequestOptions, T, TypeForm, Value
+from mpreg_core.api.messages import MessagesApi, Payload, RequestOptions, TypeForm, Value
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, Decision, Scope
 from mpreg_core.errors import InvalidInputError, MpregError, NotFoundError, did_you_mean
 from mpreg_core.names import BODY
@@ -40,10 +40,6 @@ if TYPE_CHECKING:
     from mpreg_client.queues.queue import Queue, QueueChannel
     from mpreg_client.streams.caller import Stream
 
-
-P = ParamSpec("P")
-R = TypeVar("R")
-S = TypeVar("S")
 
 WITHDRAW_S = 1.0
 """Time in which a `serve_all` that has failed waits for the withdrawal of a service."""
@@ -160,7 +156,7 @@ class Federation(MessagesApi, ABC):
     def _handlers(self) -> HandlerFactory:
         return HandlerFactory(self, self._middleware)
 
-    def stream(
+    def stream[T = Any](
         self,
         service: str,
         payload: Payload,
@@ -283,10 +279,10 @@ class Federation(MessagesApi, ABC):
             await self.stop_serving(service)
 
     @overload
-    def stub(self, interface: TypeForm[S], *, name: str = "", **options: Unpack[RequestOptions]) -> S: ...  # type: ignore[overload-overlap]
+    def stub[S](self, interface: TypeForm[S], *, name: str = "", **options: Unpack[RequestOptions]) -> S: ...  # type: ignore[overload-overlap]
 
     @overload
-    def stub(  # type: ignore[overload-overlap]
+    def stub[**P, R](  # type: ignore[overload-overlap]
         self,
         interface: Callable[Concatenate[Any, P], AsyncIterator[R] | Iterator[R]],
         *,
@@ -296,7 +292,7 @@ class Federation(MessagesApi, ABC):
     ) -> "Callable[P, Stream[R]]": ...
 
     @overload
-    def stub(
+    def stub[**P, R](
         self,
         interface: Callable[Concatenate[Any, P], Awaitable[R]],
         *,
@@ -306,7 +302,7 @@ class Federation(MessagesApi, ABC):
     ) -> Callable[P, Coroutine[Any, Any, R]]: ...
 
     @overload
-    def stub(
+    def stub[**P, R](
         self,
         interface: Callable[Concatenate[Any, P], R],
         *,
@@ -666,7 +662,7 @@ class Federation(MessagesApi, ABC):
         """Return why hubs refuse this program now, if they do."""
         return None
 
-    def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> "Counter":
+    def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> Counter:
         """Return a handle of a replicated counter. This sends nothing.
 
         :param name: the key that holds the counter.
@@ -680,7 +676,7 @@ class Federation(MessagesApi, ABC):
         """
         return Counter(self.state, name, scope)
 
-    def queue(self, name: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation") -> "Queue[T]":
+    def queue[T = Any](self, name: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation") -> "Queue[T]":
         """Return a handle of a durable job queue. This sends nothing. The hubs need the plugin `mpreg-queues`.
 
         :param name: the name of the queue. It exists as long as it has jobs.

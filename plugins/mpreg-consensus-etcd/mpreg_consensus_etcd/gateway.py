@@ -6,7 +6,7 @@ takes a third less time for a request.
 
 import ssl
 from collections.abc import AsyncGenerator, Mapping
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import httpcore2
 import msgspec
@@ -16,7 +16,6 @@ from mpreg_consensus_etcd.network import Network
 from mpreg_consensus_etcd.options import EtcdOptions
 from mpreg_core import DECODE_ERRORS, read_text_file
 
-T = TypeVar("T")
 OK = 200
 PASSWORD_BYTES_MAX = 65_536
 
@@ -113,7 +112,7 @@ class ResponseOp(Struct, frozen=True):
     """The response to one operation of a transaction."""
 
     response_put: PutResponse | None = None
-    response_txn: "TxnResponse | None" = None
+    response_txn: TxnResponse | None = None
     response_range: RangeResponse | None = None
 
 
@@ -180,7 +179,7 @@ class Gateway:
             unused, keepalive_expiry=KEEPALIVE_S, network_backend=self._network
         )
 
-    async def __aenter__(self) -> "Gateway":
+    async def __aenter__(self) -> Gateway:
         await self._connections.__aenter__()
         return self
 
@@ -197,7 +196,7 @@ class Gateway:
         if self.at == at:
             self.at = (at + 1) % len(self._endpoints)
 
-    async def call(self, path: str, body: Any, kind: type[T]) -> T:
+    async def call[T](self, path: str, body: Any, kind: type[T]) -> T:
         """Send a request, and try the next endpoint after any failure. It must be idempotent. Raises `EtcdError`."""
         causes: dict[str, str] = {}
         first = self.at
@@ -214,7 +213,7 @@ class Gateway:
             raise EtcdError(causes.popitem()[1])
         raise EtcdError("; ".join(f"{endpoint}: {cause}" for endpoint, cause in sorted(causes.items())))
 
-    async def _authorized(self, at: int, path: str, body: Any, kind: type[T]) -> T:
+    async def _authorized[T](self, at: int, path: str, body: Any, kind: type[T]) -> T:
         await self._log_in(at)
         try:
             return await self._post(at, path, body, kind)
@@ -245,7 +244,7 @@ class Gateway:
                 raise
             self._token = ""
 
-    async def _post(self, at: int, path: str, body: Any, kind: type[T]) -> T:
+    async def _post[T](self, at: int, path: str, body: Any, kind: type[T]) -> T:
         try:
             response = await self._connections.request("POST", **self._request(at, path, body, self._time))
         except FAILURES as error:
@@ -303,7 +302,7 @@ class Gateway:
         return EtcdError(f"it cannot be reached: {_meaning(str(error) or type(error).__name__)}")
 
 
-def _decode(content: bytes | bytearray, kind: type[T]) -> T:
+def _decode[T](content: bytes | bytearray, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(content, type=kind, strict=False)
     except DECODE_ERRORS as error:

@@ -9,7 +9,6 @@ them, because its reporter and the voters that are away are a quorum.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 from mpreg_consensus_quorum.desired_voters import DesiredVoters
 from mpreg_consensus_quorum.messages import (
@@ -26,8 +25,6 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NS_PER_S, Member, NodeId
-
-ClaimT = TypeVar("ClaimT")
 
 CONFIG_BYTES_MAX = 32 * 1024
 PIN_NS = 60 * NS_PER_S
@@ -159,7 +156,7 @@ class ConfigReports:
         config = self._state.ledger.config
         return config.epoch <= 1 and not config.active
 
-    def _is_undisputed(self, reported: Mapping[NodeId, ClaimT], claim: ClaimT) -> bool:
+    def _is_undisputed[ClaimT](self, reported: Mapping[NodeId, ClaimT], claim: ClaimT) -> bool:
         """True if all other present members report the same or know nothing, or are no longer awaited."""
         others = [node for node in self._desired.present() if node != self._state.me]
         return all(

@@ -386,7 +386,7 @@ class Chosen(Struct, frozen=True, array_like=True, tag=19):
     size: int
 
     @classmethod
-    def of(cls, commit: Commit, ballot: Ballot) -> "Chosen":
+    def of(cls, commit: Commit, ballot: Ballot) -> Chosen:
         """Return the message that replaces a commit."""
         proposal = commit.decision.proposal
         brief = structs.replace(commit.decision, proposal=structs.replace(proposal, value=b""))

@@ -4,13 +4,9 @@ A connection keeps its order. So a `Ping` is sent behind a request. If the `Pong
 request is repeated. If messages overtake each other after all, that only costs a duplicate.
 """
 
-from typing import Generic, TypeVar
-
 from mpreg_consensus_quorum.messages import InventoryRequest, Ping, Scan, StateTransferRequest
 from mpreg_consensus_quorum.outbox import Outbox
 from mpreg_core import NodeId
-
-Request = TypeVar("Request", InventoryRequest, StateTransferRequest, Scan)
 
 
 class Pings:
@@ -36,7 +32,7 @@ class Pings:
         self.number += 1
 
 
-class PageRequests(Generic[Request]):
+class PageRequests[Request: (InventoryRequest, StateTransferRequest, Scan)]:
     """Keeps at most one page on its way from each member. A further request waits until that is known as lost."""
 
     def __init__(self, out: Outbox, pings: Pings) -> None:

@@ -33,7 +33,7 @@ class ConfigRecord(Struct, frozen=True, array_like=True, tag=8):
     generation: int = 0
     admitted: int = 0
 
-    def after(self, instance: int, voter_config: VoterConfig, me: NodeId) -> "ConfigRecord":
+    def after(self, instance: int, voter_config: VoterConfig, me: NodeId) -> ConfigRecord:
         """Return this record of `me` with the configuration that was decided in `instance`."""
         boots, closes = voter_config.boots, voter_config.closes or self.closes
         config = structs.replace(

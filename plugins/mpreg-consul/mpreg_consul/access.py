@@ -19,7 +19,7 @@ class Visibility:
     access: Access | None = field(default=None, compare=False, repr=False)
 
     @staticmethod
-    def of(access: Access) -> "Visibility":
+    def of(access: Access) -> Visibility:
         """Return that of a caller."""
         return EVERYTHING if access.has_role("viewer") else Visibility(access.view, access)
 

@@ -55,7 +55,7 @@ class _ExternalNode:
     checks: dict[str, _Check] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, instances: list[Instance]) -> "_ExternalNode":
+    def of(cls, instances: list[Instance]) -> _ExternalNode:
         node = cls()
         for instance in sorted(instances, key=lambda it: it.service == NODE_SERVICE):
             service_id, node.description = instance.tags.get(ID, ""), node_of(instance.tags)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection
 from functools import cache
 from types import UnionType
-from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
+from typing import Annotated, Any, Literal, get_args, get_origin
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -15,8 +15,6 @@ from msgspec import Meta, Struct, structs
 
 from mpreg_admin_http import check_encoding
 from mpreg_core import InvalidInputError, MpregError
-
-T = TypeVar("T", bound=Struct)
 
 CheckStatus = Literal["passing", "warning", "critical"]
 
@@ -225,7 +223,7 @@ _WITHOUT_EFFECT: dict[type, tuple[str, ...]] = {
 _DEFAULTS = (("namespace", "default"), ("partition", "default"), ("outputmaxsize", 4096))
 
 
-def decode(raw: bytes, kind: type[T]) -> T:
+def decode[T: Struct](raw: bytes, kind: type[T]) -> T:
     """Decode a JSON body. Raises `InvalidInputError` and `UnsupportedError`."""
     try:
         return msgspec.convert(_normalized(msgspec.json.decode(raw), kind), kind)

@@ -41,7 +41,7 @@ _REPEAT = r"(?:([*+?])|\{([0-9]{1,9})(,([0-9]{0,9}))?\})\??"
 class _State:
     """A state of the NFA. It reads a character if it has `takes`. The final one has no `next`."""
 
-    next: list["_State"] = field(default_factory=list)
+    next: list[_State] = field(default_factory=list)
     takes: Callable[[str], bool] | None = None
     anchor: Callable[[str, str], bool] | None = None
     steps: int = 4

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import Generic, Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 from msgspec import structs
 
@@ -16,8 +16,6 @@ from mpreg_core import Endpoint, HealthCheck, Instance
 from mpreg_core.api.clusters import CLUSTER_STATUSES, NODE_FAILED, NODE_SERVICE
 from mpreg_core.contracts.members import great_circle_km
 from mpreg_node import CachedService, CatalogCache, KnownNode, distance_key
-
-T = TypeVar("T")
 
 View = Literal["services", "service", "nodes", "node", "node_services", "health", "checks", "state", "node_checks"]
 
@@ -61,7 +59,7 @@ def service_named(catalog: CatalogCache, name: str) -> CachedService | None:
     return services.get(name) or services.get(max((it for it in services if it.lower() == lower), default=name))
 
 
-class _Memo(Generic[T]):
+class _Memo[T]:
     """Caches a function of an instance, so that one change does not render all instances again."""
 
     def __init__(self, catalog: CatalogCache, render: Callable[[Instance], T]) -> None:

@@ -175,9 +175,7 @@ class Responder:
             return message.answer([self._record(_QUESTION_NAME, rdatatype.NS, self._name_server.to_digestable())])
         return self._look_up(query, message, labels, has_fetched)
 
-    def _look_up(
-        self, query: dns.message.Message, message: "_Message", labels: list[str], has_fetched: bool
-    ) -> Response:
+    def _look_up(self, query: dns.message.Message, message: _Message, labels: list[str], has_fetched: bool) -> Response:
         kind, response = query.question[0].rdtype, None
         found, aliases = self._zone.find(labels), Aliases(self._zone, self._domain_text)
         if kind == rdatatype.SRV:
@@ -196,7 +194,7 @@ class Responder:
             response.turn = query.id % len(response.records)
         return response
 
-    def _services(self, message: "_Message", targets: Sequence[Target], aliases: Aliases) -> Response | None:
+    def _services(self, message: _Message, targets: Sequence[Target], aliases: Aliases) -> Response | None:
         """Return the SRV records with the addresses of their targets, or None if there are none."""
         records, glue = [], {}
         for host, port, weight in targets:
@@ -208,7 +206,7 @@ class Responder:
         return message.answer(records, [self._address(*it) for it in ips]) if records else None
 
     def _hosts(
-        self, message: "_Message", kind: int, found: Found, aliases: Aliases, *, is_recursive: bool
+        self, message: _Message, kind: int, found: Found, aliases: Aliases, *, is_recursive: bool
     ) -> Response | None:
         """Return addresses or a CNAME, or None if there are none. ANY gets one type (RFC 8482, 4.1).
 

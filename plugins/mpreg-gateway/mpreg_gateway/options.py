@@ -57,7 +57,7 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
                 expected = "expected addresses or networks such as 10.0.0.0/24 as trusted_proxies"
                 raise ValueError(f"{expected}: {error!s:.200}") from None
 
-    def at(self, proxy: ProxyOptions | None) -> "GatewayOptions":
+    def at(self, proxy: ProxyOptions | None) -> GatewayOptions:
         """Return the options that apply to an instance which has registered its own."""
         if proxy is None or (timeout := proxy.response_timeout) is None:
             return self

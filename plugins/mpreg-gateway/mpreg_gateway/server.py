@@ -226,7 +226,7 @@ class Server:
                 await self._linger(client)
             except ssl.SSLError:
                 self._counts[_errors("malformed")] += 1
-            except (OSError, ClientGoneError):
+            except OSError, ClientGoneError:
                 pass
             except Exception:  # one connection must not end the others
                 _log.exception("the gateway failed to handle a request", extra={"event": "HttpFailed"})

@@ -1,7 +1,6 @@
 """Packs items into messages: datagrams for small batches, else a stream, compressed if that saves space."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -15,7 +14,6 @@ DATAGRAM_BUDGET = DATAGRAM_BYTES_MAX - 80
 DATAGRAMS_MAX = 4
 """A batch that needs more datagrams goes by stream, because a burst overruns the socket buffer."""
 
-Part = TypeVar("Part")
 
 _ITEM_OVERHEAD = 40  # msgpack heads, three numbers of 9 bytes
 
@@ -33,7 +31,7 @@ def carried_bytes(carried: Carried) -> int:
     return _ITEM_OVERHEAD + len(item.payload) + text_bytes(item.key + item.origin)
 
 
-def split(parts: Iterable[Part], size_of: Callable[[Part], int], bytes_max: int) -> list[tuple[list[Part], Lane]]:
+def split[Part](parts: Iterable[Part], size_of: Callable[[Part], int], bytes_max: int) -> list[tuple[list[Part], Lane]]:
     """Group parts into messages, each with its lane: a few datagrams, or else stream messages of up to `bytes_max`.
 
     A part that is larger than what a message may hold is alone in it, and goes by stream.

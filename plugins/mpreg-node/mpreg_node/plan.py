@@ -7,7 +7,7 @@ from functools import partial
 from ipaddress import ip_address
 from itertools import pairwise
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 
 import msgspec
 
@@ -35,8 +35,6 @@ from mpreg_node.security.overlay import overlay
 from mpreg_node.security.record import EMPTY, Issuer, SecurityRecord
 from mpreg_node.security.tokens import FileAuthenticator
 from mpreg_node.storage.group_commit import JournalWriter
-
-ResultT = TypeVar("ResultT")
 
 LOOPBACK_ONLY = "no authentication is configured: the HTTP API listens on loopback only"
 NO_KEYS = (
@@ -72,7 +70,7 @@ class Plan:
     listeners: Mapping[str, bool] = field(default_factory=dict)
     journal: JournalWriter
     warnings: tuple[Problem, ...]
-    at_next_start: "Plan | None" = None
+    at_next_start: Plan | None = None
     dual_stack: bool = False
     issuer: Issuer | None = None
 
@@ -149,7 +147,9 @@ def plan_of(
     )
 
 
-def _collect_problems(config: NodeConfig, problems: list[Problem], step: Callable[[], ResultT]) -> ResultT | None:
+def _collect_problems[ResultT](
+    config: NodeConfig, problems: list[Problem], step: Callable[[], ResultT]
+) -> ResultT | None:
     """Return the result of a step. On a configuration error, add it to `problems` with its line and return None."""
     try:
         return step()
@@ -168,7 +168,7 @@ def _missing_issuer(config: NodeConfig) -> list[Problem]:
         except FileNotFoundError:
             why = f"{file} is missing, so certificates are not renewed unless a global hub has the issuer: copy it here"
             return [problem_at(("security", "issuer_file"), why, config.origins)]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass
     return []
 

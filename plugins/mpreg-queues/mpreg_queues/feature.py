@@ -118,7 +118,7 @@ class Queues(Feature, Timer):
         elif broker is not None and event.key.startswith((PAGE_PREFIX, DELIVERIES_PREFIX)):
             try:
                 broker.on_decided(event)
-            except (ValueError, MsgspecError):
+            except ValueError, MsgspecError:
                 self._state.count("mpreg_state_refused_total", code="bad_decree")
 
     def _on_read(self, stack: PoolStack, event: ReadDone) -> None:
@@ -191,7 +191,7 @@ class Queues(Feature, Timer):
 
     # Calls of programs
 
-    def act(self, call: Call, reply: Reply, producer: Principal | None = None) -> "PendingCall":
+    def act(self, call: Call, reply: Reply, producer: Principal | None = None) -> PendingCall:
         """Start a call of a program. `reply` gets the outcome. Raises `MpregError` if it fails at once."""
         scopes = self._context.replication.scopes
         above = scopes.above(call.scope)

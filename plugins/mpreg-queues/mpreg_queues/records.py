@@ -62,7 +62,7 @@ class Job(Struct, frozen=True, array_like=True, gc=False):
     topic: str = ""
 
     @classmethod
-    def of(cls, new: NewJob, born_ms: int, origin: Origin) -> "Job":
+    def of(cls, new: NewJob, born_ms: int, origin: Origin) -> Job:
         """Return the record of a new job."""
         identity, failure, topic = origin
         return cls(new.id, new.payload, born_ms, new.key, identity, new.headers, new.name, new.delay_ms, failure, topic)
@@ -127,16 +127,16 @@ class DeliveryState(Struct, frozen=True, array_like=True, gc=False, omit_default
         """The attempts that count towards the dead-letter queue."""
         return self.attempts - self.spared - self.is_ahead
 
-    def next(self, timeout_ms: int, attempts: int, reason: str = "") -> "DeliveryState":
+    def next(self, timeout_ms: int, attempts: int, reason: str = "") -> DeliveryState:
         """Return the state after an ack, a nack, a new timeout or a discard."""
         return DeliveryState(self.change + 1, attempts, timeout_ms, self.spared, False, reason)
 
-    def moving(self, timeout_ms: int) -> "DeliveryState":
+    def moving(self, timeout_ms: int) -> DeliveryState:
         """Return the state while a hub moves the job to another queue. That is not charged, and keeps the reason."""
         spared = self.spared + self.is_ahead
         return DeliveryState(self.change + 1, self.attempts + 1, timeout_ms, spared, True, self.reason)
 
-    def delivered(self, take: Take, *, is_first: bool) -> "DeliveryState":
+    def delivered(self, take: Take, *, is_first: bool) -> DeliveryState:
         """Return the state after a delivery. The first job of a batch is always charged."""
         is_ahead = take.tells_begun and not is_first
         return DeliveryState(self.change + 1, self.attempts + 1, take.within_ms, self.spared + self.is_ahead, is_ahead)

@@ -321,13 +321,13 @@ def _write_report(picture: tuple[dict[str, Any], str], folder: str) -> None:
     say(f"mpreg: the report is in {path}")
 
 
-def _compared(recording: "Recording", run: "Run", name: str) -> list[dict[str, Any]]:
+def _compared(recording: "Recording", run: Run, name: str) -> list[dict[str, Any]]:
     from mpreg_recorder.comparison import as_json, compare
 
     return [as_json(each, partial(_time, recording)) for each in compare(run.replay.core, run.reachability, name)]
 
 
-def _run(recording: "Recording", until: str, *, collects: bool) -> "Run":
+def _run(recording: "Recording", until: str, *, collects: bool) -> Run:
     """Replay up to the event. `collects`: also gather what a comparison or a report needs."""
     from mpreg_recorder.allowlist import NotAllowedError
     from mpreg_recorder.incident import search_for, seek

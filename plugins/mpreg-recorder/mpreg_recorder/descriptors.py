@@ -28,5 +28,5 @@ def _end() -> int:
         return limit
     try:
         return max(map(int, os.listdir("/dev/fd"))) + 1
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return MANY_FILES

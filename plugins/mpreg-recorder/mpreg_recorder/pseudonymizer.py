@@ -119,7 +119,7 @@ class Pseudonymizer:
         """Pseudonymize JSON text. Other text becomes letters, which are no JSON either."""
         try:
             found = json.encode(self.value(json.decode(data)), order="deterministic")
-        except (MsgspecError, UnicodeError):
+        except MsgspecError, UnicodeError:
             return self.noise(data).translate(LETTERS)
         except RecursionError:
             found = b""

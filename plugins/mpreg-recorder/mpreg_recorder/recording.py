@@ -111,7 +111,7 @@ def code_of(module: str) -> int:
     try:
         spec = find_spec(module)
         return 0 if spec is None or spec.origin is None else zlib.crc32(Path(spec.origin).read_bytes())
-    except (ImportError, ValueError, OSError):
+    except ImportError, ValueError, OSError:
         return 0
 
 
@@ -158,7 +158,7 @@ class Recording(Struct, frozen=True):
         """The time of the last input. It is long before the save if the ring was full."""
         try:
             return max(entry.now_ns for entry in msgspec.msgpack.decode(self.segments[-1].entries, type=list[_Entry]))
-        except (IndexError, ValueError, RecursionError, msgspec.MsgspecError):  # a replay reports the damage
+        except IndexError, ValueError, RecursionError, msgspec.MsgspecError:  # a replay reports the damage
             return self.begun_ns
 
     def differing(self) -> Sequence[str]:
@@ -195,7 +195,7 @@ def read(lines: Iterable[str]) -> Recording:
                 segments.append(Segment(begun_ns, _unpacked(entries), checksum))
             else:
                 end = found["pieces"]
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError, zlib.error, msgspec.ValidationError):
+    except ValueError, KeyError, TypeError, AttributeError, RecursionError, zlib.error, msgspec.ValidationError:
         end = None
     if head is None:
         raise BadRecordingError("expected a recording that `mpreg record` made, got another file")

@@ -36,5 +36,5 @@ def installed_commit() -> str:
     """Return the commit if mpreg was installed from a git URL (PEP 610), else an empty string."""
     try:
         return str(json.loads(distribution("mpreg").read_text("direct_url.json") or "{}")["vcs_info"]["commit_id"])
-    except (PackageNotFoundError, KeyError, ValueError):
+    except PackageNotFoundError, KeyError, ValueError:
         return ""

@@ -49,7 +49,7 @@ def freeze(node: Any) -> bytes:
     return buffer.getvalue()
 
 
-def thaw(frozen: bytes | memoryview, known: "dict[int, ExternalStub] | None" = None) -> Any:
+def thaw(frozen: bytes | memoryview, known: dict[int, ExternalStub] | None = None) -> Any:
     """Unpickle the result of `freeze`. Raises `NotAllowedError` if it names code that is no part of a node."""
     return Thawer(io.BytesIO(frozen), {} if known is None else known).load()
 

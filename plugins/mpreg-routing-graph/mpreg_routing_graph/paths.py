@@ -178,7 +178,7 @@ class ShortestPaths:
         return list(lost)
 
 
-def _spread(graph: "rx.PyDiGraph[NodeId, float]", distances: dict[int, float], queue: list[tuple[float, int]]) -> None:
+def _spread(graph: rx.PyDiGraph[NodeId, float], distances: dict[int, float], queue: list[tuple[float, int]]) -> None:
     """Run Dijkstra's algorithm from the tentative distances in `queue`, while they improve."""
     queue.sort()
     while queue:

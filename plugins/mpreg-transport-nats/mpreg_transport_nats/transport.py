@@ -112,7 +112,7 @@ class NatsTransport:
             holder = await client.request(subject_of(self._base, self._home, self._home, CLAIM), timeout=CLAIM_S)
             if holder.data != self._run_id:
                 raise ConnectionRefusedError(f"another node has the address {self._home}: set network.advertise_host")
-        except (NoRespondersError, TimeoutError):
+        except NoRespondersError, TimeoutError:
             pass
         below = {plane: subject_of(self._base, own, own, "").rsplit(".", 2)[0] for plane, own in self._own.items()}
         return [await client.subscribe(f"{token}.>", cb=partial(self._read, plane)) for plane, token in below.items()]

@@ -4,7 +4,7 @@ Both classes are pure: they return the connection to evict, and the transport cl
 """
 
 from collections import Counter
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 PARTIAL_BYTES_MAX = 16 * 1024 * 1024  # of all half received frames
 
@@ -17,11 +17,7 @@ class Evictable(Protocol):
         """True if a whole frame came, or the certificate of a node."""
 
 
-InboundT = TypeVar("InboundT", bound=Evictable)
-HolderT = TypeVar("HolderT")
-
-
-class Admission(Generic[InboundT]):
+class Admission[InboundT: Evictable]:
     """Slots for inbound connections.
 
     While less than half of the slots are taken, any host is admitted. After that, a host gets at most its `share`.
@@ -85,7 +81,7 @@ class Admission(Generic[InboundT]):
             self._silent.pop(host, None)
 
 
-class PartialFrames(Generic[HolderT]):
+class PartialFrames[HolderT]:
     """Accounts for the memory of partly received frames. Over the limit, the host that holds most loses one."""
 
     def __init__(self, bytes_max: int) -> None:

@@ -76,9 +76,9 @@ class Connection:
         watch: ConnectionTimeouts,
         reports: Reports,
         identity: Identity | None,
-        in_use: "dict[Connection, None]",
+        in_use: dict[Connection, None],
         tasks: TaskGroup,
-        multiplexing: "Multiplexing[Connection] | None",
+        multiplexing: Multiplexing[Connection] | None,
         on_joined: Callable[[], object],
     ) -> None:
         self.plane = plane
@@ -245,7 +245,7 @@ class Connection:
         self._framer.takes_records = True
         return [with_offer(frames[0]), *frames[1:]]
 
-    def _on_first_frames(self, multiplexing: "Multiplexing[Connection]", frames: list[bytes]) -> None:
+    def _on_first_frames(self, multiplexing: Multiplexing[Connection], frames: list[bytes]) -> None:
         if (join := join_in(frames[0])) is not None:
             self._join(multiplexing, *join)
             return
@@ -256,7 +256,7 @@ class Connection:
             self.multiplexer.accept(multiplexing.new_token(self))
         self._reports.frames(self.plane, self.remote, frames, "stream", self._identity)
 
-    def _join(self, multiplexing: "Multiplexing[Connection]", token: bytes, is_bulk: bool) -> None:
+    def _join(self, multiplexing: Multiplexing[Connection], token: bytes, is_bulk: bool) -> None:
         primary, subflow = multiplexing.by_token.get(token), Subflow(self._writer, self.end, is_bulk=is_bulk)
         if (
             primary is not None

@@ -46,7 +46,7 @@ class DatagramPort:
     """
 
     def __init__(
-        self, plane: Plane, bound: socket.socket, reports: Reports, spawn: Callable[["DatagramPort", Endpoint], None]
+        self, plane: Plane, bound: socket.socket, reports: Reports, spawn: Callable[[DatagramPort, Endpoint], None]
     ) -> None:
         self._plane = plane
         self._socket = bound

@@ -2,7 +2,6 @@
 
 import secrets
 import socket
-from typing import Generic, TypeVar
 
 from mpreg_core import Endpoint, FlowSink, Identity, Tls
 from mpreg_core.sockets import TOKEN_BYTES, to_node
@@ -10,10 +9,8 @@ from mpreg_transport_tcp.admission import PartialFrames
 
 HELD_TOTAL_BYTES_MAX = 64 * 1024 * 1024  # of all frames that wait for an earlier one, or for their last chunk
 
-ConnectionT = TypeVar("ConnectionT")
 
-
-class Multiplexing(Generic[ConnectionT]):
+class Multiplexing[ConnectionT]:
     """`by_token` has the inbound connections that subflows may join. `queueing` has all that ever queued a frame.
 
     Subflows have their own `slots`, so they never cost a client or a node its connection.

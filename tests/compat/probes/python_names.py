@@ -25,7 +25,7 @@ def default_of(parameter):
 def signature_of(function):
     try:
         parameters = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return {
         "async": inspect.iscoroutinefunction(function),

@@ -61,7 +61,7 @@ class Violation(BaseException):
 class Host:
     """A program on its machine. `api` is its `Client` or its embedded node while that runs, else None."""
 
-    def __init__(self, federation: "Federation", name: str, machine: Machine, program: Program | None) -> None:
+    def __init__(self, federation: Federation, name: str, machine: Machine, program: Program | None) -> None:
         self.federation, self.name, self.machine, self.program = federation, name, machine, program
         self.process: Process | None = None
         self.api: Any = None
@@ -147,7 +147,7 @@ class Host:
 
 
 class ClientHost(Host):
-    hubs: "list[NodeHost]"
+    hubs: list[NodeHost]
 
     async def _live(self) -> None:
         token = token_of(self.name, "program") if self.federation.plan.has_roles else ""
@@ -168,8 +168,8 @@ class NodeHost(Host):
 
     tier: str
     region: str
-    parent: "NodeHost | None"
-    primary: "NodeHost | None" = None
+    parent: NodeHost | None
+    primary: NodeHost | None = None
     zone = refusal = ""
     last_stack: Any = None
     """Its `stack` when it was last stopped or killed."""

@@ -33,7 +33,7 @@ class ServingHost(NodeHost):
         async with self.embedded as node:
             await self._serve(node)
 
-    def get(self, path: str, port: int = API_PORT) -> "asyncio.Task[bytes | None]":
+    def get(self, path: str, port: int = API_PORT) -> asyncio.Task[bytes | None]:
         """Begin a request. Its result is the body of a response 200, or else None."""
         return self.process.spawn(partial(_get, self.machine.bound["app", port], path, (self.machine.name, port)))
 

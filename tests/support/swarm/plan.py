@@ -144,7 +144,7 @@ class Plan:
         flags = ["domains"] * self.has_domains + ["slow_pool"] * self.has_slow_pool + [*self.distance]
         return [*(step.name for step in self.steps), *self.workloads, *self.settings, *self.limits, *flags]
 
-    def keeping(self, parts: Collection[str]) -> "Plan":
+    def keeping(self, parts: Collection[str]) -> Plan:
         return replace(
             self,
             settings={name: value for name, value in self.settings.items() if name in parts},

@@ -60,7 +60,7 @@ class Handle(Struct, eq=False):
 class Process(asyncio.AbstractEventLoop):
     """An event loop whose timers and sockets are events of a `World`. `on_error` gets what no task caught."""
 
-    current: ClassVar["Process | None"] = None
+    current: ClassVar[Process | None] = None
 
     def __init__(self, world: World, machine: Machine, name: str, on_error: Callable[[str], None]) -> None:
         self.world, self.machine, self.name = world, machine, name
@@ -201,7 +201,7 @@ class Process(asyncio.AbstractEventLoop):
                 if handle.callback is not None:
                     try:
                         handle.context.run(handle.callback, *handle.arguments)
-                    except (SystemExit, KeyboardInterrupt):
+                    except SystemExit, KeyboardInterrupt:
                         raise
                     except BaseException as error:
                         self.call_exception_handler({"message": f"{handle.callback} raised", "exception": error})

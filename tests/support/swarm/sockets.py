@@ -47,7 +47,7 @@ class Internet:
         ends = (self.machines.get(source), self.machines.get(target))
         return all(end is not None and end.is_up for end in ends) and self.world.network.connected(source, target)
 
-    def ends_at(self, machine: Machine) -> "list[Socket]":
+    def ends_at(self, machine: Machine) -> list[Socket]:
         return [each for each in self.connections if each.process.machine is machine]
 
 
@@ -221,7 +221,7 @@ class Socket:
     def listen(self, backlog: int) -> None:
         """A bound stream socket accepts."""
 
-    def accept(self) -> "tuple[Socket, tuple[str, int]]":
+    def accept(self) -> tuple[Socket, tuple[str, int]]:
         accepted = self._take()
         return accepted, accepted._remote
 
@@ -347,7 +347,7 @@ class Socket:
         else:
             peer._put(segment)
 
-    def _answer(self, listener: "Socket | None") -> None:
+    def _answer(self, listener: Socket | None) -> None:
         """The other machine's answer to this socket's SYN."""
         if listener is None:
             way_ns = self._world.network.round_trip_ns(self._local[0], self._remote[0]) // 2

@@ -96,7 +96,7 @@ class TcpStream(ByteStream):
         self._socket = connected
 
     @classmethod
-    async def connect(cls, host: str, port: int) -> "TcpStream":
+    async def connect(cls, host: str, port: int) -> TcpStream:
         return cls(await dial(Endpoint(host, port)))
 
     @property

@@ -126,7 +126,7 @@ class Tree(AsyncExitStack):
     def accepts(self, name, token):
         try:
             return bool(self.api[name].plan.authenticator.identify(token, int(time.time() * 1000)))
-        except (UnauthenticatedError, ForbiddenError):
+        except UnauthenticatedError, ForbiddenError:
             return False
 
 

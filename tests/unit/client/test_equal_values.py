@@ -161,6 +161,6 @@ def test_a_queue_takes_each_model_that_its_worker_reads(count):
             kind = pydantic.create_model("Job", it=(made.kind, ...), id=(UUID, pydantic.Field(default_factory=uuid4)))
             data = decode_payload(encoded := encode_payload(job := kind(it=sent)))
             typed_value(data, kind, "", encoded)
-        except (pydantic.PydanticUserError, ValueError, InvalidInputError, Warning):
+        except pydantic.PydanticUserError, ValueError, InvalidInputError, Warning:
             continue
         check_job(job, data, kind, f"MPREG_FIRST_SEED={seed} MPREG_SEEDS=1", encoded)

@@ -403,7 +403,7 @@ def test_replicas_that_exchanged_everything_agree(steps: list[tuple[int, str, Po
                 sink = stores[int(action[-1])]
                 news = sink.is_news(key, payload, wall_ms=now)
                 assert sink.merge(key, payload, now) == news
-        except (ConflictError, NotFoundError):
+        except ConflictError, NotFoundError:
             continue
     for _ in range(2):
         for source in stores:

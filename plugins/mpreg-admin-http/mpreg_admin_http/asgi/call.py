@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 import anyio
@@ -30,10 +30,6 @@ from mpreg_core import (
 from mpreg_node import Access
 from mpreg_node.api.access.visibility import Visible
 
-QueryT = TypeVar("QueryT", bound=Struct)
-BodyT = TypeVar("BodyT", bound=Struct)
-T = TypeVar("T", bound=Struct)
-
 HTTP_BODY_BYTES_MAX = 1024 * 1024
 BODY_S_MAX = 30.0
 DISCARD_BYTES_MAX = 8 * HTTP_BODY_BYTES_MAX
@@ -54,7 +50,7 @@ _NO_CHOICE = re.compile(r"Invalid enum value (.*)")
 
 
 @dataclass(slots=True)
-class Call(Generic[QueryT, BodyT]):
+class Call[QueryT: Struct, BodyT: Struct]:
     """One request. `access` is the caller's, `path` has the route's parameters, `headers` have lower-case names.
 
     `authorize` applies the route's role and rule. It last did so when `access.view` was `view`.
@@ -67,7 +63,7 @@ class Call(Generic[QueryT, BodyT]):
     body: BodyT
     headers: Mapping[str, str]
     certificate: Mapping[str, object] | None = None
-    authorize: "Callable[[Call[Any, Any]], Awaitable[None]] | None" = None
+    authorize: Callable[[Call[Any, Any]], Awaitable[None]] | None = None
     view: Hashable = None
 
     @property
@@ -160,7 +156,7 @@ def check_encoding(raw: bytes, where: str) -> None:
         raise InvalidInputError(f"expected percent-encoded UTF-8, got the byte {got}", where=where) from None
 
 
-def decode_query(raw: bytes, type: type[QueryT]) -> QueryT:
+def decode_query[QueryT: Struct](raw: bytes, type: type[QueryT]) -> QueryT:
     """Decode a query string. A parameter whose type is a tuple may be repeated. Raises `InvalidInputError`."""
     decode = _decode_query if len(raw) <= REMEMBERED_BYTES_MAX else _decode_query.__wrapped__
     query: QueryT = decode(raw, type)
@@ -168,7 +164,7 @@ def decode_query(raw: bytes, type: type[QueryT]) -> QueryT:
 
 
 @lru_cache(maxsize=1024)
-def _decode_query(raw: bytes, type: type[QueryT]) -> QueryT:
+def _decode_query[QueryT: Struct](raw: bytes, type: type[QueryT]) -> QueryT:
     check_encoding(raw, "query")
     items = parse_qsl(raw.decode(), keep_blank_values=True)
     query: dict[str, Any] = {}
@@ -191,7 +187,7 @@ def _repeatable(type: type[Any]) -> frozenset[str]:
     return frozenset(each.encode_name for each in info.fields if isinstance(each.type, VarTupleType))
 
 
-def decode_body(raw: bytes, type: type[BodyT]) -> BodyT:
+def decode_body[BodyT: Struct](raw: bytes, type: type[BodyT]) -> BodyT:
     """Decode a JSON body; an empty one counts as `{}`. Raises `InvalidInputError`."""
     try:
         return msgspec.json.decode(raw or b"{}", type=type)
@@ -230,7 +226,7 @@ async def read_body(scope: Scope, receive: Receive) -> bytes:
     return bytes(body)
 
 
-def _invalid(place: str, message: str, type: type[T]) -> InvalidInputError:
+def _invalid[T: Struct](place: str, message: str, type: type[T]) -> InvalidInputError:
     """Convert an error of msgspec, with the field's path as `where` and a suggestion for a misspelled name."""
     at = _AT.search(message)
     where = place + (at[1] if at else "")

@@ -17,7 +17,7 @@ class ConcurrencyLimiter:
         self._limit = limit
         self._in_flight: dict[tuple[str, str], int] = {}
 
-    def acquire(self, caller: str, service: str = "") -> "Permit":
+    def acquire(self, caller: str, service: str = "") -> Permit:
         """Return a permit for one request, without waiting. Raises `OverloadedError`."""
         own, free = self._in_flight.get((caller, service), 0), self._limit - sum(self._in_flight.values())
         if free <= 0:

@@ -2,9 +2,11 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Generic, Literal, get_args
+from typing import Any, Literal, get_args
 
-from mpreg_admin_http.asgi.call import BodyT, Call, QueryT
+from msgspec import Struct
+
+from mpreg_admin_http.asgi.call import Call
 from mpreg_admin_http.asgi.rules import Rule
 
 Role = Literal["none", "viewer", "operator", "admin"]
@@ -14,7 +16,7 @@ Method = Literal["GET", "PUT", "POST", "DELETE"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Route(Generic[QueryT, BodyT]):
+class Route[QueryT: Struct, BodyT: Struct]:
     """A route. `role` has no default, so that it cannot be forgotten. `response` is the type of a successful response.
 
     A handler returns a record, a `StatusOverride` for another status than `status` (one of `others`), an `EventStream`

@@ -144,7 +144,7 @@ async def renew(prefix: str, call: Call[Nothing, LeaseBody]) -> Nothing:
     timeout_s = max(RENEWAL_S_MIN, SLOW * await _ttl_s(call, key, prefix))
     try:
         await keys.renew(key, call.body.token, scope=call.body.scope, timeout=min(timeout_s, DECISION_S_MAX))
-    except (ConflictError, NotFoundError):
+    except ConflictError, NotFoundError:
         raise ConflictError(
             f"the lease with the token {call.body.token} has ended: acquire it again", where=key
         ) from None

@@ -53,7 +53,7 @@ async def _elsewhere(call: Call[Nothing, Nothing], name: str) -> Cluster:
     try:
         services = (await call.visible.catalog(name)).services
         found = [it for service in services for it in service.instances if it.id == name]
-    except (NotFoundError, InvalidInputError):
+    except NotFoundError, InvalidInputError:
         found = []
     found = [it for it in found if it.kind != "client"]
     if not found:

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
-from typing import Annotated, TypeVar
+from typing import Annotated
 from weakref import WeakKeyDictionary
 
 from msgspec import Meta, Struct, structs
@@ -15,8 +15,6 @@ from mpreg_core import Instance, NotFoundError, UnavailableError
 from mpreg_core.api.catalog import traffic_of
 from mpreg_node.builtin.operations.calls import CallCollector, CallGroup, FederationCalls, Point
 from mpreg_node.kernel.call_counts import STEP_S, STEPS
-
-K = TypeVar("K")
 
 ROWS_MAX = 1_000
 """Entries of each list in a `bounded` response."""
@@ -182,7 +180,7 @@ async def _summed_up(call: Call[TrafficQuery, Nothing], found: FederationCalls) 
 async def _instances(call: Call[TrafficQuery, Nothing]) -> list[Instance]:
     try:
         return [it for each in (await call.visible.catalog(call.query.service)).services for it in each.instances]
-    except (NotFoundError, UnavailableError):  # it may have callers nevertheless
+    except NotFoundError, UnavailableError:  # it may have callers nevertheless
         return []
 
 
@@ -204,7 +202,7 @@ def _add_details(
     answer.errors = [ErrorSource(*key, _count(each)) for key, each in by_error]
 
 
-def _by(groups: Iterable[CallGroup], key: Callable[[CallGroup], K]) -> list[tuple[K, list[CallGroup]]]:
+def _by[K](groups: Iterable[CallGroup], key: Callable[[CallGroup], K]) -> list[tuple[K, list[CallGroup]]]:
     """Partition the groups. The part with the most calls comes first."""
     parts = defaultdict(list)
     for it in groups:

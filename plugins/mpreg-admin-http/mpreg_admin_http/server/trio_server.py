@@ -84,7 +84,7 @@ class _Server:
                         await secured.do_handshake()
                     state["certificate"] = certificate_of(secured._ssl_object)
                 await TCPServer(self._app, self._config, self._context, cast("Any", state), cast("Any", secured))
-        except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+        except OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError:
             # The client has disconnected, was evicted, or does not speak TLS.
             await trio.aclose_forcefully(stream)
         except Exception:

@@ -195,7 +195,7 @@ class NodeHttp:
             self._source.require_identity()
         try:
             return Refused(error_text(json.loads(response.content)["error"]))
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             return self._odd(response)
 
     def _odd(self, response: "httpx2.Response") -> Unreachable:

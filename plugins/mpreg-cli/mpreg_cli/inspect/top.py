@@ -65,7 +65,7 @@ class Poller:
         threading.Thread(target=self._poll, name="mpreg top", daemon=True).start()
         self._polled.wait(REDRAW_S)
 
-    def picture(self) -> "Picture | str":
+    def picture(self) -> Picture | str:
         """Return the latest data. Raises the error that ended the polling, such as a refused token."""
         if self._error is not None:
             raise self._error

@@ -99,6 +99,6 @@ def _header(file: Path, line: bytes) -> dict[str, Any]:
 def _json(line: bytes) -> dict[str, Any]:
     try:
         found = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return found if isinstance(found, dict) else {}

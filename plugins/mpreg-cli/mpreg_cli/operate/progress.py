@@ -20,7 +20,7 @@ class Progress:
         self.path = Path(f"{update}.progress")
         self.steps: dict[str, tuple[Step, float]] = {}
 
-    def __enter__(self) -> "Progress":
+    def __enter__(self) -> Progress:
         try:
             self._file = self.path.open("a+")
         except OSError as error:

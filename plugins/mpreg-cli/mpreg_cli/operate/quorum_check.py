@@ -34,7 +34,7 @@ class NodeHealth(NamedTuple):
     pools: Mapping[str, Pool]
     is_catching_up: bool = False
 
-    def illness(self, before: "NodeHealth | None") -> str:
+    def illness(self, before: NodeHealth | None) -> str:
         """Return why the node is not well after a restart, or an empty text. What was overdue before does not count."""
         excused = OVERDUE & before.failing.keys() if before and self.status == "degraded" else set()
         failing = {name: reasons for name, reasons in self.failing.items() if name not in excused}

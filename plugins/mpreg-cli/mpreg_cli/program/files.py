@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from mpreg_cli.program.exits import fail
 from mpreg_client.compat.switches import is_on
@@ -12,11 +12,8 @@ if TYPE_CHECKING:
 
     from mpreg_node.config.problems import Path as KeyPath
 
-RecordT = TypeVar("RecordT", bound="Struct")
-T = TypeVar("T")
 
-
-def read_record(
+def read_record[RecordT: "Struct"](
     file: str, kind: type[RecordT], check: Callable[[RecordT], Iterable[tuple["KeyPath", str]]] = lambda _: ()
 ) -> RecordT:
     """The record that a YAML file holds. If something in it is wrong, end the program and name all that is.
@@ -41,7 +38,9 @@ def read_record(
     return record
 
 
-def write_atomically(file: Path, lines: Iterable[str], what: str, check: Callable[[Path], T], mode: int = 0o666) -> T:
+def write_atomically[T](
+    file: Path, lines: Iterable[str], what: str, check: Callable[[Path], T], mode: int = 0o666
+) -> T:
     """Replace a file by these lines, and return what `check` made of them. On failure, end the program.
 
     A link is followed. A new file has mode 600. Another one keeps its mode, within `mode` and the umask.

@@ -23,7 +23,7 @@ class LazyCommand(TyperCommand):
         self.section, self.load = section, load
 
     @classmethod
-    def of(cls, spec: CommandSpec, load: "Callable[[], Command] | None" = None) -> "LazyCommand":
+    def of(cls, spec: CommandSpec, load: "Callable[[], Command] | None" = None) -> LazyCommand:
         """The command that a spec describes."""
         return cls(spec.name.rpartition(" ")[2], spec.summary, spec.section, load or partial(load_command, spec))
 

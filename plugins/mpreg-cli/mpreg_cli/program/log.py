@@ -114,7 +114,7 @@ class JsonFormatter(logging.Formatter):
             line["exception"] = self.formatException(record.exc_info)
         try:
             return _json.encode(line).decode()
-        except (TypeError, ValueError, RecursionError):
+        except TypeError, ValueError, RecursionError:
             return _json.encode({key: _as_text(value) for key, value in line.items()}).decode()
 
 

@@ -94,7 +94,7 @@ def json_or_text(text: str) -> Any:
     """The JSON that a text is, else the text itself. JSON has no NaN."""
     try:
         return json.loads(text, parse_constant=_not_json)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 

@@ -155,7 +155,7 @@ def speaks_of_commands(module: str) -> bool:
     try:
         spec = find_spec(module)
         return spec is not None and any(HOOK in file.read_bytes() for file in _texts(Path(str(spec.origin))))
-    except (Exception, SystemExit):  # a package may raise anything; help goes on, and calling the plugin will tell
+    except Exception, SystemExit:  # a package may raise anything; help goes on, and calling the plugin will tell
         return False
 
 

@@ -117,7 +117,7 @@ def raise_file_limit() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    except (OSError, ValueError):  # macOS claims no limit and takes none above the kernel's own
+    except OSError, ValueError:  # macOS claims no limit and takes none above the kernel's own
         logging.getLogger("mpreg.run").debug(
             "the limit of open files stays at %d", soft, extra={"event": "FilesLimited"}
         )

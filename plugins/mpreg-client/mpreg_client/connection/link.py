@@ -146,7 +146,7 @@ class Link:
         tls: SSLContext | None,
         shortcut_to: str = "",
         home: str = "",
-    ) -> "Link":
+    ) -> Link:
         """Connect and send `ClientHello`. Raises `BrokenLinkError`, or the error with which the hub refused.
 
         The address of a shortcut may lead to another machine from here. So only the hub `shortcut_to` gets the token.

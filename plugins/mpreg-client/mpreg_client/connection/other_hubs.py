@@ -133,7 +133,7 @@ class OtherHubs:
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(self._end_when_idle, connection.link)
                     await connection.link.run(tasks, self._on_messages)
-        except* (BrokenLinkError, MpregError):
+        except* BrokenLinkError, MpregError:
             pass
         finally:
             link, connection.link = connection.link, None

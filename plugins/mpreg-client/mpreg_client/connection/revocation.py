@@ -84,7 +84,7 @@ def _is_signed(crl: bytes, chain: Sequence[bytes]) -> bool:
             (x509.load_der_x509_certificate(it).public_key() for it in chain[1:] or chain),
         )
         return parsed.last_update_utc <= datetime.now(UTC) and any(map(parsed.is_signature_valid, keys))  # type: ignore[arg-type]
-    except (ValueError, TypeError, x509.InvalidVersion):
+    except ValueError, TypeError, x509.InvalidVersion:
         return False
 
 

@@ -23,7 +23,7 @@ class Issuer(NamedTuple):
     name: tuple[bytes, ...]
     key_id: bytes
 
-    def matches(self, other: "Issuer") -> bool:
+    def matches(self, other: Issuer) -> bool:
         """True if both name the same CA."""
         return self.name == other.name and (self.key_id == other.key_id or not (self.key_id and other.key_id))
 

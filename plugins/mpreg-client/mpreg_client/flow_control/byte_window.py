@@ -9,13 +9,11 @@ never passes an earlier one of its key.
 """
 
 from collections.abc import Callable, Hashable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from mpreg_client.flow_control.fair_queue import FairQueue
 from mpreg_core.limits import PROPOSED_BYTES_MAX, PROPOSED_BYTES_MIN
 from mpreg_core.units import NEVER_NS, NS_PER_MS
-
-Write = TypeVar("Write", bound=Hashable)
 
 SMALL_BYTES = 1_024
 
@@ -57,7 +55,7 @@ class _Lane(NamedTuple):
     writes: int
 
 
-class ByteWindow(Generic[Write]):
+class ByteWindow[Write: Hashable]:
     """The large writes that are open or wait. Each one that has entered must leave.
 
     `bytes_min` returns how many bytes may be open whatever delay they add.

@@ -3,15 +3,12 @@
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator
 from itertools import islice, takewhile
-from typing import Generic, TypeVar
-
-Item = TypeVar("Item", bound=Hashable)
 
 SCANNED_MAX = 64
 """With more callers, `position` is an upper bound, and `heads` looks at only so many."""
 
 
-class FairQueue(Generic[Item]):
+class FairQueue[Item: Hashable]:
     """One FIFO queue for each caller, served round robin."""
 
     def __init__(self) -> None:

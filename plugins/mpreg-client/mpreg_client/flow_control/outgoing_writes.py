@@ -3,7 +3,6 @@
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable
-from typing import TypeVar
 
 import anyio
 import msgspec
@@ -12,8 +11,6 @@ from mpreg_client.flow_control.byte_window import NO_WINDOW, RESERVE_DIVISOR, SM
 from mpreg_core.api.messages import Json
 from mpreg_core.errors import UnavailableError
 from mpreg_core.limits import OUTBOX_BYTES_MAX, PROPOSED_BYTES_MIN
-
-T = TypeVar("T")
 
 BUFFERED_BYTES = OUTBOX_BYTES_MAX - PROPOSED_BYTES_MIN
 """Open bytes after which one more write still fits into a client's send buffer."""
@@ -36,7 +33,7 @@ class OutgoingWrites:
     def _bytes_min(self) -> float:
         return 0
 
-    def send(
+    def send[T](
         self,
         destination: Hashable,
         key: Hashable,
@@ -47,7 +44,7 @@ class OutgoingWrites:
         """Call `write` in its turn, with the time that it has left. Raises `UnavailableError` if that is too late."""
         try:
             size = len(msgspec.json.encode(value))
-        except (TypeError, ValueError, OverflowError, RecursionError):  # `write` says what is wrong with it
+        except TypeError, ValueError, OverflowError, RecursionError:  # `write` says what is wrong with it
             size = 0
         if self._turns:
             for window in self._windows.values():
@@ -57,7 +54,7 @@ class OutgoingWrites:
             return write(timeout_s)
         return self._send_in_turn(self._windows[destination], key, size, timeout_s, write)
 
-    async def _send_in_turn(
+    async def _send_in_turn[T](
         self,
         window: ByteWindow[object],
         key: Hashable,

@@ -3,15 +3,13 @@
 import inspect
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar, Unpack, cast
+from typing import Any, Unpack, cast
 
 from mpreg_client.interfaces.methods import Method, default_name, methods_of
 from mpreg_client.wire.arguments import check_texts
 from mpreg_client.wire.call_form import StubCall
 from mpreg_core.api.messages import RequestOptions
 from mpreg_core.errors import InvalidInputError, did_you_mean
-
-S = TypeVar("S")
 
 _NOT_FOR_STREAMS = ("hedge", "trace", "inherit_deadline")
 
@@ -83,7 +81,7 @@ def make_stub(client: object, interface: Any, of: Any, name: str, options: Reque
     return getattr(_Stub(client, is_async, methods, name or default_name(interface), options, hint), method)
 
 
-def with_options(stub: S, **options: Unpack[RequestOptions]) -> S:
+def with_options[S](stub: S, **options: Unpack[RequestOptions]) -> S:
     """Return a copy of a stub with other options, as for one call. `headers` are added to those that it has.
 
     Any other object is returned as it is, so a test can pass the implementation in place of a stub.

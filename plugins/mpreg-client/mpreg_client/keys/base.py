@@ -1,20 +1,20 @@
 """The part of the key-value API that clients and nodes implement alike: typed reads and watches."""
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Any, Never, Protocol
 
 from mpreg_client.keys.prefix_watch import PrefixWatch
 from mpreg_client.keys.watch import Watch
 from mpreg_client.values.typed import typed_entry
 from mpreg_client.wire.services import WatchAnswer, WatchCall
-from mpreg_core.api.messages import T, TypeForm
-from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Consistency, D, KeysApi, Scope, StateEntry
+from mpreg_core.api.messages import TypeForm
+from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Consistency, KeysApi, Scope, StateEntry
 
 
 class KeyValueBase(KeysApi, Protocol):
     """Implements `get` on top of `find`, and the watches on top of `look`. `KeysApi` documents each method."""
 
-    async def get(
+    async def get[T = Any](
         self,
         key: str,
         kind: TypeForm[T] = ANYTHING,
@@ -25,7 +25,7 @@ class KeyValueBase(KeysApi, Protocol):
     ) -> StateEntry[T]:
         return typed_entry(await self.find(key, scope, consistency, timeout), kind)
 
-    async def scan(
+    async def scan[T = Any](
         self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
     ) -> Sequence[StateEntry[T]]:
         """List the entries whose keys start with a prefix, from the node's local replica.
@@ -44,14 +44,14 @@ class KeyValueBase(KeysApi, Protocol):
         """
         raise NotImplementedError
 
-    def watch(
-        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = DEFAULT_SCOPE
-    ) -> "Watch[T | D]":
+    def watch[T = Any, D = Never](
+        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: D = NOTHING, scope: Scope = DEFAULT_SCOPE
+    ) -> Watch[T | D]:
         return Watch(self.look, key, kind, default, scope)
 
-    def watch_prefix(
+    def watch_prefix[T = Any](
         self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = DEFAULT_SCOPE
-    ) -> "PrefixWatch[T]":
+    ) -> PrefixWatch[T]:
         return PrefixWatch(self.look, prefix, kind, scope)
 
     async def look(self, call: WatchCall) -> WatchAnswer:

@@ -13,7 +13,7 @@ from mpreg_client.values.typed import typed_entry
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.arguments import check_timeout, explains_wrong_calls
 from mpreg_client.wire.lease_times import decision_s
-from mpreg_core.api.messages import Json, T, TypeForm, Value
+from mpreg_core.api.messages import Json, TypeForm, Value
 from mpreg_core.api.state import (
     ANYTHING,
     DEFAULT_SCOPE,
@@ -33,7 +33,7 @@ AT_HUB = None
 class CallHub(Protocol):
     """Calls an internal service of the hub, and converts the response to `kind`."""
 
-    async def __call__(
+    async def __call__[T = Any](
         self, service: str, call: msgspec.Struct, kind: type[T], timeout: float = 5.0, *, idempotent: bool = False
     ) -> T: ...
 
@@ -85,7 +85,7 @@ class HubKeys(KeyValueBase):
         self._outgoing.on_lease(decision_s(ttl))
         return entry
 
-    async def _write(
+    async def _write[T = Any](
         self,
         service: str,
         call: calls.PutCall | calls.TakeCall | calls.DeleteCall,
@@ -132,7 +132,7 @@ class HubKeys(KeyValueBase):
     ) -> int:
         return await self._write(calls.DELETE, calls.DeleteCall(key, scope, if_version, consistency), int, ANSWER_S)
 
-    async def list(
+    async def list[T = Any](
         self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
     ) -> Sequence[StateEntry[T]]:
         """The same as `scan`. At an embedded node, `list` is not async and also returns the revision: prefer `scan`.
@@ -155,7 +155,7 @@ class HubKeys(KeyValueBase):
             call.after = more[-1].key, more[-1].scope
         return [typed_entry(entry, kind) for entry in found]
 
-    async def scan(
+    async def scan[T = Any](
         self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
     ) -> Sequence[StateEntry[T]]:
         return await self.list(prefix, kind, scope=scope)

@@ -9,7 +9,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Awaitable, Callable
 from itertools import chain, repeat
-from typing import Any, Generic, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -18,7 +18,6 @@ from mpreg_client.keys.watch import RECHECK_S, WAIT_S, with_retries
 from mpreg_client.keys.watch_progress import NO_RANK, Content, Order, note_answer, note_version
 from mpreg_client.values.typed import typed_entry
 from mpreg_client.wire.services import Rank, WatchAnswer, WatchCall
-from mpreg_core.api.messages import T
 from mpreg_core.api.state import Scope, StateChange
 
 REMOVALS_MAX = 10_000
@@ -40,7 +39,7 @@ class Shown(NamedTuple):
 NEVER_SHOWN = Shown("", 0, "", NO_RANK)
 
 
-class PrefixWatch(Generic[T]):
+class PrefixWatch[T = Any]:
     """Changes of keys, for one `async for`. `gaps` counts how often changes may have been missed."""
 
     def __init__(
@@ -59,7 +58,7 @@ class PrefixWatch(Generic[T]):
         self._order = Order()
         self._overdue: list[str] = []  # as of the listing's start
 
-    def __aiter__(self) -> "PrefixWatch[T]":
+    def __aiter__(self) -> PrefixWatch[T]:
         return self
 
     async def __anext__(self) -> StateChange[T]:

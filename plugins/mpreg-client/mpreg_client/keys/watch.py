@@ -8,7 +8,7 @@ one, and it never yields a value older than one that it has yielded (`watch_prog
 from collections import deque
 from collections.abc import Awaitable, Callable
 from random import uniform
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import anyio
 from msgspec.structs import replace
@@ -18,12 +18,9 @@ from mpreg_client.keys.watch_progress import NO_RANK, Content, Order, note_answe
 from mpreg_client.values.typed import typed_entry
 from mpreg_client.wire.services import EventsAnswer, EventsCall, WatchAnswer, WatchCall
 from mpreg_core.api.members import Happening
-from mpreg_core.api.messages import T
 from mpreg_core.api.state import DEFAULT_SCOPE, NOTHING, Scope, StateEntry
 from mpreg_core.backoff import Backoff
 from mpreg_core.errors import MpregError
-
-A = TypeVar("A")
 
 WAIT_S = 25.0
 """Duration of one long poll."""
@@ -35,7 +32,7 @@ a key arrives there, nothing changes visibly."""
 RETRY_S = Backoff(0.02, 2.0)
 
 
-async def with_retries(ask: Callable[[], Awaitable[A]]) -> A:
+async def with_retries[A](ask: Callable[[], Awaitable[A]]) -> A:
     """Retry a call with exponential backoff and jitter. Raises only errors that are not retryable."""
     wait_s = RETRY_S.first
     while True:
@@ -48,7 +45,7 @@ async def with_retries(ask: Callable[[], Awaitable[A]]) -> A:
             wait_s = RETRY_S.after(wait_s)
 
 
-class Watch(Generic[T]):
+class Watch[T = Any]:
     """An async iterator over the values of one key, from `KeysApi.watch`.
 
     :ivar entry: the `StateEntry` of the last value, or None if the key does not exist.
@@ -84,7 +81,7 @@ class Watch(Generic[T]):
         self._order = Order()
         self._content = Content()  # of the last value
 
-    def __aiter__(self) -> "Watch[T]":
+    def __aiter__(self) -> Watch[T]:
         return self
 
     async def __anext__(self) -> T:
@@ -153,7 +150,7 @@ class Events:
         self._next = call
         self._buffered: deque[Happening] = deque()
 
-    def __aiter__(self) -> "Events":
+    def __aiter__(self) -> Events:
         return self
 
     async def __anext__(self) -> Happening:

@@ -39,7 +39,7 @@ class Content(NamedTuple):
     digest: int = 0
     is_restamped: bool = False
 
-    def after(self, entry: StateEntry | None, rank: Rank, seen: Rank) -> "Content":
+    def after(self, entry: StateEntry | None, rank: Rank, seen: Rank) -> Content:
         """The content of the next version. This one has the rank `seen`."""
         digest = hash(msgspec.json.encode((entry.value, entry.conflicts))) if entry is not None else 0
         is_lower = rank[0] == seen[0] == STAMPED and rank < seen

@@ -10,7 +10,7 @@ slow network or a clock that differs costs a round trip, and no write.
 
 import time
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from mpreg_client.compat.hubs import lacks_field
 from mpreg_client.runtime.timers import loop_clock
@@ -19,8 +19,6 @@ from mpreg_client.wire.windows import STAMPS_PER_MS, LateWriteError
 from mpreg_core.api.state import Scope
 from mpreg_core.backoff import Backoff
 from mpreg_core.errors import MpregError, RequestTimeoutError
-
-T = TypeVar("T")
 
 WINDOW_MS = 2_000
 """Width of a write's first window. The write after an unknown outcome is stamped at most so far ahead."""
@@ -71,7 +69,7 @@ class WriteOrder:
         self._floors: dict[tuple[Scope, str], Floor] = {}
         self._sweep_ms = self._slow_until_ms = self._slow_width_ms = 0
 
-    async def write(
+    async def write[T](
         self, scope: Scope, key: str, timeout_s: float, send: Callable[[Window | None, float], Awaitable[T]]
     ) -> T:
         """Call `send` with a window and the time that is left, until it does not raise `LateWriteError`."""

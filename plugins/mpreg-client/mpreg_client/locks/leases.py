@@ -164,7 +164,7 @@ class Lease:
         """Try to acquire once. Hubs of an older release have no wait queue, and refuse `take`."""
         try:
             return await self._keys.take(self._key, self._value, ttl=self._ttl_s, wait=wait_s, scope=self._scope)
-        except (InvalidInputError, NotFoundError):
+        except InvalidInputError, NotFoundError:
             pass
         return await race_for_lock(
             self._keys, self._key, self._value, self._scope, ttl_s=self._ttl_s, timeout_s=TRY_S_MAX, retry_s=RETRY_S
@@ -202,7 +202,7 @@ class Lease:
         sent_at, pause = self._now(), self._pause
         try:
             await self._keys.renew(self._key, self.token, scope=self._scope, timeout=decision_s(self._ttl_s))
-        except (ConflictError, NotFoundError):
+        except ConflictError, NotFoundError:
             self.is_lost = self._has_ended = True
             keeping.cancel()
         except MpregError as error:

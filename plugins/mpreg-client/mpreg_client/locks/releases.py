@@ -61,7 +61,7 @@ class Release:
                     await self._keys.delete(
                         self._key, scope=self._scope, if_version=held.version, consistency="linearizable"
                     )
-        except (ConflictError, NotFoundError):
+        except ConflictError, NotFoundError:
             pass  # it is free, an earlier attempt did it, or its time was over
         except MpregError as error:
             logger.info("the lock %s was not released: %s", self._key, error, extra={"event": "LockKept"})

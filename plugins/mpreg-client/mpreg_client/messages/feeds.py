@@ -3,7 +3,6 @@
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 import anyio
 
@@ -19,8 +18,6 @@ from mpreg_core.errors import HandlerError, InvalidInputError
 from mpreg_core.limits import EVENT_QUEUE_MAX
 
 logger = logging.getLogger("mpreg.messages")
-
-T = TypeVar("T")
 
 
 def received(
@@ -50,7 +47,7 @@ class Drops:
         self.on_drop: Callable[[], object] = lambda: None
 
 
-class Feed(Source[T]):
+class Feed[T](Source[T]):
     """The unread values of one subscriber. `dropped` counts those that it was too slow for.
 
     Several tasks may read it; each value goes to one of them. `what` names the values in the log. `drops` also counts

@@ -73,7 +73,7 @@ class MiddlewareChain:
 
         return handle
 
-    def opening(self, service: str, payload: Any, headers: Mapping[str, str] | None) -> "OpenOperation":
+    def opening(self, service: str, payload: Any, headers: Mapping[str, str] | None) -> OpenOperation:
         """Begin the operation of an outgoing stream."""
         opened = OpenOperation(self.sending("request", service, payload, headers))
         if opened.operation is not None:

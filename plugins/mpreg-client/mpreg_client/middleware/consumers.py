@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Token
 from threading import get_ident
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from mpreg_client.middleware.chain import OpenOperation, wrapped
 from mpreg_client.middleware.operation import Middleware, Operation
@@ -17,8 +17,6 @@ from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.values.typed import TypedMessages
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import ANYTHING
-
-T = TypeVar("T")
 
 _UNSET = object()
 
@@ -34,14 +32,14 @@ def receiving(
     return Consumer(messages, layers, lambda it: Operation("receive", it.topic, it.payload, dict(it.headers), it))
 
 
-def working(jobs: T, layers: Sequence[Middleware], queue: str) -> T:
+def working[T](jobs: T, layers: Sequence[Middleware], queue: str) -> T:
     """Wrap the iterator of a worker, if there is any middleware."""
     if not layers:
         return jobs
     return cast("T", Consumer(jobs, layers, lambda it: Operation("work", queue, it.payload, dict(it.headers), it)))
 
 
-def as_blocking(items: Any, wrap: Callable[[Any], T]) -> T:
+def as_blocking[T](items: Any, wrap: Callable[[Any], T]) -> T:
     """Make a blocking iterator of an async one. Its middleware moves along, to run in the thread of the loop."""
     return cast("T", items.over(wrap(items.items))) if isinstance(items, Consumer) else wrap(items)
 
@@ -56,17 +54,17 @@ class Consumer:
         self._owner: object = None  # the task or thread that is in the `with` block
         self._last: OpenOperation | None = None
 
-    def over(self, items: Any) -> "Consumer":
+    def over(self, items: Any) -> Consumer:
         """Return a consumer with the same middleware for another iterator."""
         return Consumer(items, self._layers, self._describe)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.items, name)
 
-    def __iter__(self) -> "_Loop":
+    def __iter__(self) -> _Loop:
         return _Loop(self, iter(self.items))
 
-    def __aiter__(self) -> "_Loop":
+    def __aiter__(self) -> _Loop:
         return _Loop(self, aiter(self.items))
 
     def __next__(self) -> Any:

@@ -7,7 +7,7 @@ from copy import copy
 from functools import partial
 from math import ceil
 from random import getrandbits, uniform
-from typing import Any, Generic, get_args
+from typing import Any, get_args
 from weakref import WeakSet
 
 import anyio
@@ -47,7 +47,6 @@ from mpreg_client.wire.jobs import (
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_core.api.headers import decode_headers, encode_headers
 from mpreg_core.api.identity import Principal
-from mpreg_core.api.messages import T
 from mpreg_core.api.state import ANYTHING, Scope
 from mpreg_core.errors import (
     ConflictError,
@@ -218,7 +217,7 @@ class QueueChannel:
             if not removed.count:  # another hub or a worker was faster
                 await anyio.sleep(FINISH_POLL_S)
 
-    def add(self, jobs: "Jobs[Any]") -> None:
+    def add(self, jobs: Jobs[Any]) -> None:
         """Register an iterator, which a signal stops, and which closes with this channel."""
         self._sources.add(jobs)
         self._loops.add(jobs)
@@ -253,7 +252,7 @@ class QueueChannel:
         finally:
             self._returns_in_flight -= 1
 
-    async def begin(self, take: Take, job: "Job[Any]") -> None:
+    async def begin(self, take: Take, job: Job[Any]) -> None:
         """Report that a prefetched job begins, and wait for the response, because the job may kill the worker.
 
         A fast worker does not wait, and reports a moment later, when most jobs are done. If that report is lost, the
@@ -287,7 +286,7 @@ class QueueChannel:
         await anyio.sleep(REPORT_S)
         await self._report_begun(queue, self._begun.pop(queue))
 
-    async def _report_begun(self, queue: tuple[str, Scope], jobs: "list[Job[Any]]") -> None:
+    async def _report_begun(self, queue: tuple[str, Scope], jobs: list[Job[Any]]) -> None:
         ends = tuple(end for job in jobs if (end := job._begun_end()))
         for first in range(0, len(ends), ENDS_MAX):
             await self.ask(Settle(*queue, ends[first : first + ENDS_MAX]))
@@ -320,7 +319,7 @@ class QueueChannel:
 
 
 @explains_wrong_calls
-class Queue(Generic[T]):
+class Queue[T = Any]:
     """A durable job queue with at-least-once delivery, from `Federation.queue`.
 
     Example::
@@ -418,7 +417,7 @@ class Queue(Generic[T]):
         wire.check_binding(self._name, pattern)
         await self._channel.ask(wire.Bind(self._name, self._scope, pattern, removes=True))
 
-    def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
+    def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> Jobs[T]:
         """Consume jobs as a worker. Several tasks may share the iterator.
 
         A job that is not of the queue's type is skipped and logged, which counts as an attempt. The loop ends after its
@@ -456,7 +455,7 @@ class Queue(Generic[T]):
 
 
 @explains_wrong_calls
-class Job(Generic[T]):
+class Job[T = Any]:
     """A delivered job. Settle it with `ack` or `nak` before its visibility timeout ends.
 
     :ivar payload: the job, as it was put.
@@ -593,7 +592,7 @@ class Job(Generic[T]):
             attempt = channel.settle_at_any_hub(self._in_time(end), has_failed=True)
 
 
-class Jobs(Source[Job[T]]):
+class Jobs[T = Any](Source[Job[T]]):
     """An iterator over jobs that fails over between hubs.
 
     Prefetched jobs are returned when the iterator is no longer referenced. After an `async with`, they are back in the
@@ -632,7 +631,7 @@ class Jobs(Source[Job[T]]):
 
     __del__ = close
 
-    async def __aenter__(self) -> "Jobs[T]":
+    async def __aenter__(self) -> Jobs[T]:
         return self
 
     async def __aexit__(self, *error: object) -> None:

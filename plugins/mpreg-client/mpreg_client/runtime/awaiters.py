@@ -33,7 +33,7 @@ def current_task() -> Any:
         task = None
     try:
         return task or sys.modules["trio"].lowlevel.current_task()
-    except (KeyError, RuntimeError):
+    except KeyError, RuntimeError:
         return None
 
 

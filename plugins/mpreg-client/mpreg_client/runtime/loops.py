@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
-from typing import Any, Generic, Literal, Self, TypeAlias, TypeVar
+from typing import Any, Literal, Self, TypeAlias
 from weakref import WeakKeyDictionary, WeakSet
 
 import anyio
@@ -33,7 +33,6 @@ from mpreg_core.sockets import running_asyncio_loop
 
 logger = logging.getLogger("mpreg.client")
 
-T = TypeVar("T")
 
 POLL_S = 0.02
 
@@ -46,7 +45,7 @@ HANDLERS_SHARE = 0.75
 EndLoops: TypeAlias = Literal["after_handlers", "at_once", "never"]
 
 
-class Source(ABC, Generic[T]):
+class Source[T](ABC):
     """An iterator over jobs or messages. `running` are the loops that read it now.
 
     It `is_stopping` from the signal on, and `is_stopped` once the handlers have ended, and the jobs if it
@@ -83,7 +82,7 @@ class Source(ABC, Generic[T]):
     async def __anext__(self) -> T: ...
 
 
-class Loop(Generic[T]):
+class Loop[T]:
     """The iterator of one `for` statement over a source. `items` is the source, or a reader of it."""
 
     def __init__(self, source: Source[T], items: AsyncIterator[T]) -> None:
@@ -240,7 +239,7 @@ def stop_loops(when: EndLoops = "after_handlers") -> None:
             call_in(_event_loops[loops], loops.stop, at_once)
 
 
-def call_in(event_loop: Any, function: Callable[[T], None], argument: T) -> None:
+def call_in[T](event_loop: Any, function: Callable[[T], None], argument: T) -> None:
     """Call a function now if this is a task of `event_loop`, and else have that loop call it."""
     with suppress(RuntimeError):  # the event loop has ended
         if event_loop in (None, current_event_loop()):

@@ -4,7 +4,7 @@ import inspect
 import typing
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from mpreg_client.values.annotations import NOT_EVALUATED, evaluated, is_union, name_of, text_of
 from mpreg_client.values.decoding import read
@@ -14,8 +14,6 @@ from mpreg_client.values.typed import RefusedPayloadError, check_type
 from mpreg_core.api.messages import Request
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.signatures import signature_of
-
-T = TypeVar("T")
 
 
 def check_handler(handler: object) -> None:
@@ -69,7 +67,7 @@ def takes_request_second(handler: Any) -> bool:
     try:
         signature_of(handler, follow_wrapped=False).bind(None, None)
         _, second, *_ = signature_of(handler).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     if second.default is not second.empty or second.kind not in (second.POSITIONAL_ONLY, second.POSITIONAL_OR_KEYWORD):
         return False
@@ -91,7 +89,7 @@ def check_takes_request(handler: Any) -> None:
         raise InvalidInputError(f"{message}; or take the payload, and then `request: Request`") from None
 
 
-def taking_requests(handler: Callable[..., T]) -> Callable[[Request], T]:
+def taking_requests[T](handler: Callable[..., T]) -> Callable[[Request], T]:
     """Adapt a handler to take a `Request`. Raises `InvalidInputError` for an annotation that cannot be read."""
     kind, has_second = taken_by(handler), takes_request_second(handler)
     is_untyped = kind in (Any, inspect.Parameter.empty, object)
@@ -115,7 +113,7 @@ def taken_by(handler: Any) -> Any:
     function = handler if inspect.isroutine(handler) or isinstance(handler, partial) else type(handler).__call__
     try:
         parameters = list(signature_of(handler).parameters.values())
-    except (TypeError, ValueError):  # written in C
+    except TypeError, ValueError:  # written in C
         return Any
     if not parameters:
         return Any

@@ -5,14 +5,12 @@ from collections import OrderedDict
 from collections.abc import Coroutine, Generator
 from itertools import islice
 from types import coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 from anyio.abc import TaskGroup
 
 from mpreg_client.runtime.timers import OneShot, one_shots
-
-T = TypeVar("T")
 
 BUSY_S, PAUSE_TURNS = 0.005, 8
 """After handlers have held the event loop for so long, none starts for so many turns of it. Meanwhile replies leave,
@@ -63,7 +61,7 @@ class StartOrder:
             await anyio.lowlevel.checkpoint()
 
     @coroutine
-    def timed(self, handler: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
+    def timed[T](self, handler: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
         """Await a handler, and count the time for which its first and its last step hold the event loop.
 
         If all steps counted, one long computation that yields often would keep other handlers from starting.

@@ -4,15 +4,12 @@ import time
 from collections.abc import Callable, Generator
 from heapq import heapify, heappop, heappush
 from math import inf
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 import anyio
 
 from mpreg_core.sockets import running_asyncio_loop
 from mpreg_core.sockets.readiness import is_libuv
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 STALE_MAX = 1_024
 
@@ -20,7 +17,7 @@ LIBUV_STEP_S = 0.001
 """uvloop rounds a delay to this, also down. A sleeper would wake early, and then spin until its time has come."""
 
 
-class OneShot(Protocol[T]):
+class OneShot[T](Protocol):
     """A result that one task awaits and that is set once; of asyncio it is a future, which needs no wrapper."""
 
     def __await__(self) -> Generator[Any, None, T]:
@@ -33,7 +30,7 @@ class OneShot(Protocol[T]):
         """Set the result. It must not be `done`."""
 
 
-class _Event(Generic[T]):
+class _Event[T]:
     """`OneShot` for backends other than asyncio."""
 
     def __init__(self) -> None:
@@ -94,7 +91,7 @@ class Alarm:
             self._awake.set_result(None)
 
 
-class Deadlines(Generic[K]):
+class Deadlines[K]:
     """Calls `late` for each key whose deadline has passed and that still `is_open`. `run` must be running.
 
     A cancel scope for each call would cost more than all else that a call does. This is on the path of every request,

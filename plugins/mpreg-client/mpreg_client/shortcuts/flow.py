@@ -8,16 +8,12 @@ the circuit breakers see all of its requests, and decide as they do for any othe
 from bisect import bisect_right
 from collections.abc import Hashable, Sequence
 from itertools import accumulate
-from typing import Generic, TypeVar
 
 from mpreg_client.shortcuts.keepalive import Keepalive
 from mpreg_client.wire.parts import INTERRUPTED
 from mpreg_client.wire.retries import FAULTS, is_refusal
 from mpreg_core.backoff import Backoff
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-
-PathT = TypeVar("PathT", bound=Keepalive)
-ScopeT = TypeVar("ScopeT", bound=Hashable)
 
 REVIEW_NS = NS_PER_S
 STEADY_PER_S = 5
@@ -55,7 +51,7 @@ If it also takes this many times as long, as a cold instance does, the bound is 
 """
 
 
-class Upstream(Generic[PathT, ScopeT]):
+class Upstream[PathT: Keepalive, ScopeT: Hashable]:
     """A hub that gets a `share` of a flow over a `path`. `scope` narrows a request to the instances meant there.
 
     Upstreams of one `region` are `peers`. `slow_ns` is the time of the first of a run of slow replies, else 0.
@@ -88,7 +84,7 @@ class Upstream(Generic[PathT, ScopeT]):
         self.path.active -= 1
 
 
-class Flow(Generic[PathT, ScopeT]):
+class Flow[PathT: Keepalive, ScopeT: Hashable]:
     """Without `upstreams`, the tree carries the flow, and `reason` says why.
 
     `has_others` is true if the tree has more than one destination for the flow, so that a retry may find another one.
@@ -219,16 +215,20 @@ class Flow(Generic[PathT, ScopeT]):
             self.drop(reason)
 
 
-def _rejects_more(upstream: Upstream[PathT, ScopeT], rejections: int, replies: int) -> bool:
+def _rejects_more[PathT: Keepalive, ScopeT: Hashable](
+    upstream: Upstream[PathT, ScopeT], rejections: int, replies: int
+) -> bool:
     return upstream.rejections > upstream.replies * (rejections / (replies or 1) + REJECTION_GAP)
 
 
-def _is_slow(upstream: Upstream[PathT, ScopeT], took_ns: int) -> bool:
+def _is_slow[PathT: Keepalive, ScopeT: Hashable](upstream: Upstream[PathT, ScopeT], took_ns: int) -> bool:
     latencies = sorted(peer.latency_ns for peer in upstream.peers if peer.latency_ns)
     return bool(latencies) and took_ns > SLOW_TIMES * latencies[(len(latencies) - 1) // 2] + SLOW_MARGIN_NS
 
 
-def _is_stalled(upstream: Upstream[PathT, ScopeT], peer: Upstream[PathT, ScopeT]) -> bool:
+def _is_stalled[PathT: Keepalive, ScopeT: Hashable](
+    upstream: Upstream[PathT, ScopeT], peer: Upstream[PathT, ScopeT]
+) -> bool:
     """Return True if an upstream has had no reply for long, while a peer made progress."""
     patience_ns = STALLED_NS + upstream.path.rtt_ns + SLOW_TIMES * max(peer.latency_ns, upstream.latency_ns)
     return peer.latency_ns > 0 and peer.progress_ns - upstream.progress_ns > patience_ns

@@ -21,11 +21,9 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
-    Generic,
-    ParamSpec,
+    Never,
     Self,
     TypeAlias,
-    TypeVar,
     Unpack,
     get_args,
     overload,
@@ -56,14 +54,10 @@ from mpreg_client.wire.services import WatchAnswer, WatchCall
 from mpreg_core.api.affinity import Affinity
 from mpreg_core.api.catalog import InstanceStatus, Service
 from mpreg_core.api.members import Happening
-from mpreg_core.api.messages import Message, Payload, Reply, Request, RequestOptions, T, TypeForm
-from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, D, Scope, StateChange, StateEntry
+from mpreg_core.api.messages import Message, Payload, Reply, Request, RequestOptions, TypeForm
+from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateChange, StateEntry
 from mpreg_core.errors import LeaseLostError, UnavailableError
 
-P = ParamSpec("P")
-R = TypeVar("R")
-S = TypeVar("S")
-V = TypeVar("V")
 _Outcome: TypeAlias = Payload | Iterator[Payload]
 
 
@@ -101,7 +95,7 @@ class _Blocking:
         self._run: Callable[[Callable[[AsyncClient], Awaitable[Any]]], Any] = partial(thread.run_in, self._process)
 
 
-def _blocking(
+def _blocking[**P, R](
     method: Callable[Concatenate[Any, P], Awaitable[R]], of: Callable[[AsyncClient], object] = lambda client: client
 ) -> Callable[Concatenate[Any, P], R]:
     """Make a blocking method of an async one. `of` returns the object that has the async method."""
@@ -115,7 +109,7 @@ def _blocking(
     return call
 
 
-def _as(
+def _as[**P](
     method: Callable[Concatenate[Any, P], None],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[Any, P], None]]:
     """Copy the signature of another method, for `help` and type checkers."""
@@ -146,7 +140,7 @@ class Client(_Blocking):
 
         super().__init__(ClientThread(make))
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         self._thread.start()
         return self
 
@@ -175,10 +169,10 @@ class Client(_Blocking):
         ) -> Reply: ...
 
         @overload
-        def request(self, service: str, payload: Payload, *, reply: type[V], **how: Unpack[RequestOptions]) -> V: ...
+        def request[V](self, service: str, payload: Payload, *, reply: type[V], **how: Unpack[RequestOptions]) -> V: ...
 
         @overload
-        def request(
+        def request[V](
             self, service: str, payload: Payload, *, reply: TypeForm[V], **how: Unpack[RequestOptions]
         ) -> V: ...
 
@@ -240,20 +234,20 @@ class Client(_Blocking):
         return list(handlers)
 
     @overload
-    def stub(self, interface: TypeForm[S], *, name: str = "", **options: Unpack[RequestOptions]) -> S: ...  # type: ignore[overload-overlap]
+    def stub[S](self, interface: TypeForm[S], *, name: str = "", **options: Unpack[RequestOptions]) -> S: ...  # type: ignore[overload-overlap]
 
     @overload
-    def stub(
+    def stub[**P, R](
         self,
         interface: Callable[Concatenate[Any, P], AsyncIterator[R] | Iterator[R]],
         *,
         of: Any = None,
         name: str = "",
         **options: Unpack[RequestOptions],
-    ) -> "Callable[P, Stream[R]]": ...
+    ) -> Callable[P, Stream[R]]: ...
 
     @overload
-    def stub(
+    def stub[**P, R](
         self,
         interface: Callable[Concatenate[Any, P], Awaitable[R]],
         *,
@@ -263,7 +257,7 @@ class Client(_Blocking):
     ) -> Callable[P, R]: ...
 
     @overload
-    def stub(
+    def stub[**P, R](
         self,
         interface: Callable[Concatenate[Any, P], R],
         *,
@@ -283,7 +277,7 @@ class Client(_Blocking):
         """
         self._middleware.add(middleware)
 
-    def stream(
+    def stream[T = Any](
         self,
         service: str,
         payload: Payload,
@@ -298,7 +292,7 @@ class Client(_Blocking):
         priority: int | None = None,
         wait_for_ready: bool = False,
         affinity: Affinity | None = None,
-    ) -> "Stream[T]":
+    ) -> Stream[T]:
         """Call a service whose handler has `yield`. The request is sent when a loop or a `with` block begins."""
 
         async def stream(client: AsyncClient) -> AsyncStream[T]:
@@ -319,7 +313,7 @@ class Client(_Blocking):
 
         return Stream(self._thread, self._thread.run(stream))
 
-    def subscribe(
+    def subscribe[T = Any](
         self, pattern: str, kind: TypeForm[T] = ANYTHING, *, queue: str = "", timeout: float = 5.0
     ) -> AbstractContextManager[Iterator[Message[T]]]:
         """Subscribe to a topic pattern while the context is open."""
@@ -336,7 +330,7 @@ class Client(_Blocking):
         return self._open(lambda client: client.events())
 
     @contextmanager
-    def _open(
+    def _open[V](
         self, opened: Callable[[AsyncClient], AbstractAsyncContextManager[AsyncIterator[V]]]
     ) -> Iterator[Iterator[V]]:
         with self._thread.entered(opened) as items:
@@ -346,7 +340,7 @@ class Client(_Blocking):
 
     def lock(
         self, name: str, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
-    ) -> "AbstractContextManager[Lease]":
+    ) -> AbstractContextManager[Lease]:
         """Hold a distributed lock while the context is open.
 
         A thread cannot be cancelled if the lease is lost, so check `Lease.left_s` before each step that needs the lock.
@@ -356,18 +350,18 @@ class Client(_Blocking):
 
     def lead(
         self, name: str, *, ttl: float = 5.0, scope: Scope = "federation", timeout: float | None = None
-    ) -> "AbstractContextManager[Lease]":
+    ) -> AbstractContextManager[Lease]:
         """Wait until this program is the leader, and lead while the context is open. Check `Lease.left_s`."""
         return self._lease(LEADERS, name, scope, lambda it: it.lead(name, ttl=ttl, scope=scope, timeout=timeout))
 
     def semaphore(
         self, name: str, places: int, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
-    ) -> "AbstractContextManager[Lease]":
+    ) -> AbstractContextManager[Lease]:
         """Hold one permit of a distributed semaphore while the context is open. Check `Lease.left_s`."""
         how: dict[str, Any] = {"ttl": ttl, "scope": scope, "timeout": timeout}
         return self._lease(SEMAPHORES, name, scope, lambda it: it.semaphore(name, places, **how), places)
 
-    def barrier(self, name: str, parties: int, *, scope: Scope = "federation") -> "Barrier":
+    def barrier(self, name: str, parties: int, *, scope: Scope = "federation") -> Barrier:
         """Return a handle of a reusable barrier."""
         return Barrier(self._thread, name, parties, scope)
 
@@ -379,22 +373,22 @@ class Client(_Blocking):
         scope: Scope,
         opened: Callable[[AsyncClient], AbstractAsyncContextManager[AsyncLease]],
         places: int = 1,
-    ) -> Iterator["Lease"]:
+    ) -> Iterator[Lease]:
         with once(self, threading.get_ident(), f"{kind}{name}", scope, places), self._thread.entered(opened) as lease:
             yield Lease(self._thread, lease)
             if lease.is_given_back and not (lease.is_lost or is_exiting()):
                 raise LeaseLostError("the client was closed, and released it: close the client after the block")
 
-    def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> "Counter":
+    def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> Counter:
         """Return a replicated counter that many programs can add to concurrently."""
         return Counter(self._thread, name, scope)
 
-    def queue(self, name: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation") -> "Queue[T]":
+    def queue[T = Any](self, name: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = "federation") -> Queue[T]:
         """Return a handle of a durable job queue."""
         return Queue(self._thread, name, scope, kind)
 
     @property
-    def state(self) -> "Keys":
+    def state(self) -> Keys:
         """The replicated key-value store."""
         return Keys(self._thread)
 
@@ -453,7 +447,7 @@ class Counter(_Blocking):
         return self._thread.run(lambda client: client.counter(self._name, scope=self._scope).get())
 
 
-class Queue(_Blocking, Generic[T]):
+class Queue[T = Any](_Blocking):
     """A durable job queue with at-least-once delivery."""
 
     def __init__(self, thread: ClientThread, name: str, scope: Scope, kind: TypeForm[T]) -> None:
@@ -482,7 +476,7 @@ class Queue(_Blocking, Generic[T]):
         """Remove a binding, if it exists. The queue keeps its jobs."""
         self._thread.run(lambda client: client.queue(self._name, scope=self._scope).unbind(pattern))
 
-    def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
+    def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> Jobs[T]:
         """Consume jobs as a worker. Threads may share the iterator."""
 
         async def work(client: AsyncClient) -> AsyncJobs[T]:
@@ -492,7 +486,7 @@ class Queue(_Blocking, Generic[T]):
         return as_blocking(self._thread.run(work), partial(Jobs, self._thread))
 
 
-class Job(_Blocking, Generic[T]):
+class Job[T = Any](_Blocking):
     """A delivered job: `payload`, `attempt`, `key`, `headers`, `identity`, `failure` and `topic`, as if async."""
 
     def __init__(self, thread: ClientThread, job: AsyncJob[T]) -> None:
@@ -528,7 +522,7 @@ class Job(_Blocking, Generic[T]):
         self._run(lambda _: self._job.extend())
 
 
-class Each(_Blocking, Generic[V]):
+class Each[V](_Blocking):
     """A blocking iterator over an async one."""
 
     def __init__(self, thread: ClientThread, items: AsyncIterator[V]) -> None:
@@ -548,7 +542,7 @@ class Each(_Blocking, Generic[V]):
             raise StopIteration from None
 
 
-class Jobs(Each[Any], Generic[T]):
+class Jobs[T = Any](Each[Any]):
     """An iterator over jobs, which threads may share. After a `with`, all prefetched jobs are back in the queue."""
 
     _items: AsyncJobs[T]
@@ -574,7 +568,7 @@ class Jobs(Each[Any], Generic[T]):
             self._thread.post(self._items.close)
 
 
-class Stream(Each[V], Generator[V]):
+class Stream[V](Each[V], Generator[V]):
     """A generator of the items of a stream. It is closed by `close`, after a `with`, or when it is dropped."""
 
     _items: AsyncStream[V]
@@ -633,7 +627,7 @@ class Stream(Each[V], Generator[V]):
             self._thread.post(self._items._close)
 
 
-class _Watching(Each[V]):
+class _Watching[V](Each[V]):
     _items: Any
 
     def __init__(self, thread: ClientThread, items: AsyncIterator[V]) -> None:
@@ -649,7 +643,7 @@ class _Watching(Each[V]):
         return int(self._items.gaps)
 
 
-class Watch(_Watching[V]):
+class Watch[V](_Watching[V]):
     """An iterator over the values of one key."""
 
     _items: AsyncWatch[V]
@@ -660,7 +654,7 @@ class Watch(_Watching[V]):
         return self._items.entry
 
 
-class PrefixWatch(_Watching[StateChange[T]]):
+class PrefixWatch[T = Any](_Watching[StateChange[T]]):
     """Changes of keys, for one `for`. `gaps` is as `mpreg_client` has it."""
 
 
@@ -685,15 +679,15 @@ class Keys(_Blocking):
         scope: Scope = self._run(read)
         return scope
 
-    def watch(
-        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = DEFAULT_SCOPE
-    ) -> "Watch[T | D]":
+    def watch[T = Any, D = Never](
+        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: D = NOTHING, scope: Scope = DEFAULT_SCOPE
+    ) -> Watch[T | D]:
         """Watch a key: yield its current value, then each new one."""
         return Watch(self._thread, AsyncWatch(self._look, key, kind, default, scope))
 
-    def watch_prefix(
+    def watch_prefix[T = Any](
         self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = DEFAULT_SCOPE
-    ) -> "PrefixWatch[T]":
+    ) -> PrefixWatch[T]:
         """Watch all keys with a prefix: yield the current entries, then each change."""
         return PrefixWatch(self._thread, AsyncPrefixWatch(self._look, prefix, kind, scope))
 

@@ -6,15 +6,12 @@ the next `yield` would.
 
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import TypeVar
 
 import anyio
 
 from mpreg_client.compat.switches import is_on
 from mpreg_client.runtime.background import unwrapped
 from mpreg_client.runtime.loops import current_event_loop
-
-T = TypeVar("T")
 
 
 class CallerLeftError(Exception):
@@ -71,7 +68,7 @@ def before_cleanup() -> None:
     _waits.set(None)
 
 
-async def unless_caller_left(wait: Callable[[], Awaitable[T]]) -> T:
+async def unless_caller_left[T](wait: Callable[[], Awaitable[T]]) -> T:
     """Wait on behalf of a thread. Raises `CallerLeftError` if it runs a stream whose caller has left."""
     waits = _waits.get()
     if waits is None or waits.loop is not current_event_loop() or is_on("uninterrupted-steps"):

@@ -13,9 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 JOIN_S = 2.0
 """Most time for which the end of the program waits for the threads that were started under gevent."""
@@ -97,7 +95,7 @@ def greenlet_starter() -> Callable[[Callable[[], object]], object] | None:
     return partial(gevent.get_hub().loop.run_callback_threadsafe, gevent.spawn) if gevent else None
 
 
-class Outcome(Generic[T]):
+class Outcome[T]:
     """A result or an error. One thread sets it, and threads or greenlets wait for it.
 
     It has no lock: a waiter announces itself before it looks, and the result is there before waiters are woken.

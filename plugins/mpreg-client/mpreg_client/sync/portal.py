@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import anyio
 
@@ -17,8 +17,6 @@ from mpreg_client.client import Client
 from mpreg_client.sync.green import Outcome, start_thread, unpatched
 from mpreg_core.errors import UnavailableError
 from mpreg_core.sockets.readiness import say_asyncio
-
-T = TypeVar("T")
 
 
 class ClosedError(Exception):
@@ -35,7 +33,7 @@ class ClosedError(Exception):
         return error
 
 
-class Task(Outcome[T], Generic[T]):
+class Task[T](Outcome[T]):
     """A call in the event loop. `cancel` is for that loop's thread. If it fails, so does its `interim` outcome."""
 
     def __init__(self, interim: Outcome[Any] | None) -> None:
@@ -127,7 +125,7 @@ class Portal:
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(call, context=context)
 
-    def begin(self, call: Callable[[], Awaitable[T]], interim: Outcome[Any] | None = None) -> Task[T]:
+    def begin[T](self, call: Callable[[], Awaitable[T]], interim: Outcome[Any] | None = None) -> Task[T]:
         """Begin a call. If the client closes, the task fails with `ClosedError`."""
         task = Task[T](interim)
         self._waiting.add(task)
@@ -141,14 +139,14 @@ class Portal:
         self._waiting.discard(task)
         task.fail(ClosedError(is_definite=True))
 
-    def _spawn(self, task: Task[T], call: Callable[[], Awaitable[T]]) -> None:
+    def _spawn[T](self, task: Task[T], call: Callable[[], Awaitable[T]]) -> None:
         if self._is_open:
             self._waiting.discard(task)
             self._running[task] = self._loop.create_task(self._perform(task, call))
         else:
             self._refuse(task)
 
-    async def _perform(self, task: Task[T], call: Callable[[], Awaitable[T]]) -> None:
+    async def _perform[T](self, task: Task[T], call: Callable[[], Awaitable[T]]) -> None:
         try:
             with anyio.CancelScope() as task.scope:
                 if not task.is_cancelled:
@@ -163,7 +161,7 @@ class Portal:
                 task.fail(ClosedError(is_definite=False))
 
 
-async def elsewhere(start: Callable[[Callable[[], object]], object], work: Callable[[], T]) -> T:
+async def elsewhere[T](start: Callable[[Callable[[], object]], object], work: Callable[[], T]) -> T:
     """Have a function run in the thread or greenlet that `start` gives it, and wait for it."""
     loop = asyncio.get_running_loop()
     outcome, is_over = Outcome[T](), asyncio.Event()

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from functools import cache, partial
 from math import inf
 from types import TracebackType
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 from weakref import WeakSet
 
 import anyio
@@ -32,7 +32,6 @@ from mpreg_core.errors import InvalidInputError, MpregError
 
 SERVICE_THREADS = 40
 
-T = TypeVar("T")
 _Error: TypeAlias = tuple[type[BaseException] | None, BaseException | None, TracebackType | None]
 
 
@@ -94,13 +93,13 @@ class ClientThread:
         if portal is not None:
             _stop(portal)
 
-    def run(self, call: Callable[[Client], Awaitable[T]]) -> T:
+    def run[T](self, call: Callable[[Client], Awaitable[T]]) -> T:
         """Wait for a call. If that is interrupted, as by Ctrl-C, the call is cancelled."""
         portal, client = self.start()
         task = portal.begin(partial(call, client))
         return _wait(portal, task, task)
 
-    def run_in(self, process: int, call: Callable[[Client], Awaitable[T]]) -> T:
+    def run_in[T](self, process: int, call: Callable[[Client], Awaitable[T]]) -> T:
         """Wait for a call about what a process has, by its id. Raises `InvalidInputError` in a child of the process.
 
         There, the call would need the connection of the parent.
@@ -118,7 +117,7 @@ class ClientThread:
         if portal is not None and portal.connected.is_set:
             portal.post(call)
 
-    def entered(self, opened: Callable[[Client], AbstractAsyncContextManager[T]]) -> AbstractContextManager[T]:
+    def entered[T](self, opened: Callable[[Client], AbstractAsyncContextManager[T]]) -> AbstractContextManager[T]:
         """An async context as a plain one. If the process forks inside, only the parent leaves the async context."""
         portal, client = self.start()
         return _Entered(portal, opened(client))
@@ -141,7 +140,7 @@ class ClientThread:
         return Producer(partial(interruptible, in_worker(produce)))
 
 
-class _Entered(AbstractContextManager[T]):
+class _Entered[T](AbstractContextManager[T]):
     """An async context in one task. If the wait in `__enter__` is interrupted, as by Ctrl-C, nothing stays open."""
 
     def __init__(self, portal: Portal, context: AbstractAsyncContextManager[T]) -> None:
@@ -185,7 +184,7 @@ def _stop(portal: Portal) -> None:
     _connected.discard(portal)
 
 
-def _wait(portal: Portal, answer: Outcome[T], task: Task[Any]) -> T:
+def _wait[T](portal: Portal, answer: Outcome[T], task: Task[Any]) -> T:
     """Wait for what a task gives. Raises `UnavailableError` if the client closes. An interruption cancels the task."""
     try:
         return answer.get()
@@ -203,7 +202,7 @@ def default_threads() -> int:
     return SERVICE_THREADS if greenlet_starter() is None else 0
 
 
-def in_worker(handler: Callable[..., T]) -> Callable[..., Awaitable[T]]:
+def in_worker[T](handler: Callable[..., T]) -> Callable[..., Awaitable[T]]:
     """A plain handler as an async one. Each call has a thread, or with gevent a greenlet in the current thread."""
     start = greenlet_starter()
     limiter = cache(partial(anyio.CapacityLimiter, inf))  # made in the event loop; `Slots` limit the threads

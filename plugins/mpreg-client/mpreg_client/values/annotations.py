@@ -17,8 +17,6 @@ import msgspec
 
 from mpreg_core.signatures import annotations_of
 
-R = TypeVar("R")
-
 TYPES_CACHED = 4_096
 SCALARS = frozenset({str, int, float, bool, NoneType})
 NOT_EVALUATED = (NameError, AttributeError, TypeError, SyntaxError)
@@ -36,7 +34,7 @@ class Field(NamedTuple):
     info: Any = None
 
 
-def by_type(function: Callable[[Any], R]) -> Callable[[Any], R]:
+def by_type[R](function: Callable[[Any], R]) -> Callable[[Any], R]:
     """Cache a function of an annotation. Some have no hash, because of their metadata."""
     cached = lru_cache(TYPES_CACHED)(function)
 
@@ -52,7 +50,7 @@ def by_type(function: Callable[[Any], R]) -> Callable[[Any], R]:
     return call
 
 
-def by_class(function: Callable[[Any], R]) -> Callable[[Any], R]:
+def by_class[R](function: Callable[[Any], R]) -> Callable[[Any], R]:
     """Cache a function of a class."""
     return lru_cache(TYPES_CACHED)(function)
 

@@ -127,7 +127,7 @@ def change_as(value: Any, kind: Any, name: str) -> str:
     return change and name + change
 
 
-def _report(place: "_Place", values: list[Any]) -> str:
+def _report(place: _Place, values: list[Any]) -> str:
     try:
         if not (change := place.change(values)):
             return ""

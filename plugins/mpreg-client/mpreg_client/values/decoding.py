@@ -99,7 +99,7 @@ def read(payload: Any, kind: Any, encoded: bytes = b"") -> Any:
         if is_native(kind) and MARK not in encoded and not isinstance(payload, bytes):
             return msgspec.convert(payload, kind, str_keys=True)
         return _read(payload, kind, encoded)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise
     except _UnreadableTypeError as error:
         raise TypeError(str(error)) from None

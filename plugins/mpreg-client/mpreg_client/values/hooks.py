@@ -1,12 +1,10 @@
 """A program's hooks for the classes that JSON lacks."""
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from mpreg_client.values.annotations import NOT_EVALUATED, by_type, class_of, fields_of
 from mpreg_core.errors import InvalidInputError, in_words
-
-T = TypeVar("T")
 
 BYTES = (bytes, bytearray, memoryview)
 
@@ -33,7 +31,7 @@ class Hooks(NamedTuple):
 registered: dict[type, Hooks] = {}
 
 
-def register_type(
+def register_type[T](
     kind: type[T], *, enc_hook: Callable[[T], Any], dec_hook: Callable[[type[T], Any], T], sent_as: Any = Any
 ) -> None:
     """Let all clients and nodes of this process send and receive a class that JSON lacks, and its subclasses.

@@ -51,7 +51,7 @@ def trial_of(kind: Any, form: type | None, model: Any, is_lenient: bool) -> Call
 
     try:
         adapter = TypeAdapter(kind, config=config)
-    except (PydanticUserError, TypeError):
+    except PydanticUserError, TypeError:
         return None
     return lambda it: adapter.validate_json(adapter.dump_json(it, by_alias=True, warnings=False))
 

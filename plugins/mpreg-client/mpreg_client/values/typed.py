@@ -1,7 +1,7 @@
 """Typed replies, messages, jobs and keys, and the error that each raises for a value of another type."""
 
 from collections.abc import AsyncIterator
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -14,8 +14,6 @@ from mpreg_client.values.marks import marks_of
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import ANYTHING, StateEntry
 from mpreg_core.errors import InvalidInputError, ReplyTypeError
-
-T = TypeVar("T")
 
 
 class RefusedPayloadError(InvalidInputError):
@@ -69,7 +67,7 @@ def _classes_with_code(kind: Any) -> tuple[type, ...]:
     )
 
 
-def read_reply(service: str, payload: Any, kind: type[T], where: str, encoded: bytes = b"") -> T:
+def read_reply[T](service: str, payload: Any, kind: type[T], where: str, encoded: bytes = b"") -> T:
     """The payload of a reply. Raises `ReplyTypeError`."""
     try:
         found: T = read(payload, kind, encoded)
@@ -90,7 +88,7 @@ class TypedMessages:
     def __init__(self, messages: AsyncIterator[Message], kind: Any) -> None:
         self._messages, self._kind = messages, kind
 
-    def __aiter__(self) -> "TypedMessages":
+    def __aiter__(self) -> TypedMessages:
         return TypedMessages(aiter(self._messages), self._kind)
 
     async def __anext__(self) -> Message:

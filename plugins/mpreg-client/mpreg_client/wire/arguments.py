@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 
 from mpreg_client.values.encoding import await_hint
 from mpreg_client.wire.call_form import stub_call
@@ -13,12 +13,10 @@ from mpreg_core.errors import InvalidInputError, PayloadTooLargeError, did_you_m
 from mpreg_core.limits import HEDGE_S_MIN, NAME_CHARACTERS_MAX, PRIORITY_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import is_pattern
 
-C = TypeVar("C", bound=type)
-
 _NUMBERS = (float, int)
 
 
-def explains_wrong_calls(cls: C) -> C:
+def explains_wrong_calls[C: type](cls: C) -> C:
     """Class decorator: a call that does not fit a public method raises `InvalidInputError` in place of a bare
     `TypeError`.
 

@@ -1,7 +1,7 @@
 """The catalog's calls. A response may be larger than one reply, so it is fetched in parts."""
 
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 import msgspec
 
@@ -11,8 +11,6 @@ from mpreg_core.errors import ProtocolError, UnavailableError
 from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.names import Name
-
-T = TypeVar("T")
 
 SERVICES_LISTED = 500
 """Services in one page of the catalog, unless the caller says otherwise."""
@@ -50,7 +48,7 @@ CallService: TypeAlias = Callable[[str, msgspec.Struct], Awaitable[object]]
 """Calls a service of one node, and returns the payload of the reply."""
 
 
-async def fetch(call_service: CallService, service: str, call: msgspec.Struct, kind: type[T]) -> T:
+async def fetch[T](call_service: CallService, service: str, call: msgspec.Struct, kind: type[T]) -> T:
     """Fetch all parts of a response, and decode it. Raises what `call_service` raises, and `ProtocolError`."""
     part = _decode(await call_service(service, call), Part)
     data = bytearray(part.data)
@@ -62,7 +60,7 @@ async def fetch(call_service: CallService, service: str, call: msgspec.Struct, k
     return _decode(data, kind)
 
 
-def _decode(payload: object, kind: type[T]) -> T:
+def _decode[T](payload: object, kind: type[T]) -> T:
     try:
         if not isinstance(payload, bytes | bytearray):
             raise msgspec.DecodeError("it is JSON")

@@ -132,7 +132,7 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
         hedge_ms: int = 0,
         scope: InstanceScope | None = None,
         selector: Selector | None = None,
-    ) -> "ClientRequest":
+    ) -> ClientRequest:
         """Return the frame that carries an envelope to the hub. Raises `InvalidInputError`."""
         if type(idempotent) is not bool:  # the hub would drop the frame, and the caller would time out
             raise InvalidInputError(f"idempotent: expected True or False, got {idempotent!r:.80}")
@@ -278,7 +278,7 @@ class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
     priority: int = 0
 
     @staticmethod
-    def of(call: str, service: str, it: RequestEnvelope, path: Path, budget_ms: int, deadline_ns: int = 0) -> "Call":
+    def of(call: str, service: str, it: RequestEnvelope, path: Path, budget_ms: int, deadline_ns: int = 0) -> Call:
         """Return the frame that carries an envelope to a client's handler, with the budget that is left."""
         return Call(
             call, service, it.payload, path, budget_ms, it.client, it.trace, deadline_ns, it.identity, it.headers,

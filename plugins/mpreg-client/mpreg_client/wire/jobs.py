@@ -122,7 +122,7 @@ class GivenJob(Struct, frozen=True, array_like=True, gc=False):
     topic: str = ""
 
     @property
-    def unseen(self) -> "End":
+    def unseen(self) -> End:
         """Return the `End` that releases a job that nobody began: the attempt does not count."""
         return End(self.id, self.attempt, 0, unseen=self.change)
 

@@ -106,7 +106,7 @@ class Exchange:
             sent = PART_BYTES
             while sent < len(first):
                 await self._upstream.send(first[sent : (sent := sent + PART_BYTES)], self._timeout_s)
-        except (TimeoutError, RelayError, StaleError):
+        except TimeoutError, RelayError, StaleError:
             raise
         except OSError:  # it may have responded early, and closed the connection
             await self._respond(progress)

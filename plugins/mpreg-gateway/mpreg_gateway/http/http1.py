@@ -236,7 +236,7 @@ class Body:
         self.is_complete = not length
 
     @staticmethod
-    def of(content: bytes, stream: Stream) -> "Body":
+    def of(content: bytes, stream: Stream) -> Body:
         """Return a body that has been read already."""
         body = Body(Reader(stream), len(content), as_chunks=False)
         body._reader.buffer = content

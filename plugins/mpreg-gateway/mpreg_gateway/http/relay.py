@@ -66,7 +66,7 @@ class Relay:
                     return
                 try:
                     await target.send(data, self._idle_s)
-                except (TimeoutError, RelayError):
+                except TimeoutError, RelayError:
                     raise
                 except OSError:  # the other direction still delivers what the target sent before it closed
                     return

@@ -64,7 +64,7 @@ class Routed:
         "wait_for_ready",
     )
 
-    def __init__(self, head: Head, tunnel: "Routed | None") -> None:
+    def __init__(self, head: Head, tunnel: Routed | None) -> None:
         noted, target = head.noted, head.target
         self.is_connect = head.method == b"CONNECT"
         hosts = (target,) if self.is_connect else noted.get(b"host", ())
@@ -95,7 +95,7 @@ class Routed:
         self.service: str = service_in(self.host) if tunnel is None else tunnel.service
         self.for_routes = GatewayRequest(head.method.decode(), target.decode("latin-1"), self.host, head.header)
 
-    def read_fields(self, origin: Origin, tunnel: "Routed | None") -> None:
+    def read_fields(self, origin: Origin, tunnel: Routed | None) -> None:
         """Read the gateway's own headers, and replace the forwarded ones."""
         head, noted = self.head, self.head.noted
         self._fields = replace_forwarded(head, origin, self.host)

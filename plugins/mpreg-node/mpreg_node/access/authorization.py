@@ -87,7 +87,7 @@ class Authorization:
         granted = [each.all for verb, each in grants.by_verb.items() if each.all or verb != "prioritize"]
         return name, alias, grants.is_enforced, granted
 
-    def changed_roles(self, before: "Authorization") -> set[str]:
+    def changed_roles(self, before: Authorization) -> set[str]:
         """Return the role names that stand for something else than `before`.
 
         :meta private:

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from mpreg_node.kernel.timers import Key, TimerQueue
+from mpreg_node.kernel.timers import TimerQueue
 
 
-class Agenda(TimerQueue[Key]):
+class Agenda[Key](TimerQueue[Key]):
     """Deprecated: use `TimerQueue`."""
 
     def __bool__(self) -> bool:

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 import msgspec
@@ -36,8 +36,6 @@ from mpreg_node.runtime.driver import Answer, Driver
 DURABLE_TIMEOUT_S = 10.0
 SUSPECT_S = 0.05
 """Interval at which a call checks whether its hub is still suspect."""
-
-ResultT = TypeVar("ResultT")
 
 
 class Commands:
@@ -125,7 +123,7 @@ class Commands:
         with self._driver.step() as core:
             core.requests.parts.from_caller(request_id, payload, has_items)
 
-    async def ask(self, node: NodeId, service: str, call: Struct, kind: type[ResultT], **how: Any) -> ResultT:
+    async def ask[ResultT](self, node: NodeId, service: str, call: Struct, kind: type[ResultT], **how: Any) -> ResultT:
         """Call an internal service of another node. `how` is as in `request`."""
         reply = await self.request(service, to_json(call), target=node, **how)
         return msgspec.convert(reply.payload, kind)
@@ -146,7 +144,7 @@ class Commands:
             error.definite = True  # in general a handler that failed may have done something; these refuse first
             raise
 
-    async def write(
+    async def write[ResultT](
         self, journal: str, change: Callable[[NodeCore], ResultT], timeout_s: float = DURABLE_TIMEOUT_S
     ) -> ResultT:
         """Change a journaled store, and return when the change is durable. Raises what `change` raises."""
@@ -161,7 +159,7 @@ class Commands:
         written: Awaitable[ResultT] = self._driver.perform(write, is_local=True)
         return await self.durable(written, timeout_s)
 
-    async def durable(self, written: Awaitable[ResultT], timeout_s: float = DURABLE_TIMEOUT_S) -> ResultT:
+    async def durable[ResultT](self, written: Awaitable[ResultT], timeout_s: float = DURABLE_TIMEOUT_S) -> ResultT:
         """Wait for the disk. Raises `UnavailableError` if that takes too long."""
         with anyio.CancelScope(deadline=anyio.current_time() + timeout_s):  # `fail_after` costs twice as much
             return await written

@@ -1,7 +1,7 @@
 """Helpers for internal services, whose calls and responses are Structs."""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -10,7 +10,6 @@ from mpreg_core.api.messages import Handler, Json, Request
 from mpreg_core.errors import InvalidInputError
 
 Answering: TypeAlias = Callable[[Any], Awaitable[object]]
-T = TypeVar("T")
 
 ANSWER_BYTES_MAX = 200 * 1024
 """A page ends with the item that reaches this size. The largest item has 256 KiB, and a response may have 512."""
@@ -33,7 +32,7 @@ def decode_call(request: Request, kind: type[Any]) -> Any:
         raise InvalidInputError(f"{request.service}: {error}") from error
 
 
-def fitting(
+def fitting[T](
     items: Iterable[T], size_of: Callable[[T], int] = lambda item: len(msgspec.json.encode(item))
 ) -> Iterator[T]:
     """Yield the first items that fit into one response."""

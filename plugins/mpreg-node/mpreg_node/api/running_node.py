@@ -54,7 +54,6 @@ from mpreg_core.api.messages import (
     Message,
     Payload,
     Reply,
-    T,
     TypeForm,
     Value,
     typed_node_request,
@@ -489,7 +488,7 @@ class RunningNode(Federation, NodeApi):
             return message
 
     @asynccontextmanager
-    async def subscribe(
+    async def subscribe[T = Any](
         self, pattern: str, kind: TypeForm[T] = ANYTHING, *, queue: str = "", timeout: float = 5.0
     ) -> AsyncIterator[AsyncIterator[Message[T]]]:
         check_timeout(timeout)

@@ -183,7 +183,7 @@ def _security(config: NodeConfig, report: Report) -> None:
     for index, gossip_key in enumerate(security.gossip_keys):
         try:
             size = len(base64.b64decode(gossip_key, validate=True))
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             size = 0
         if size not in _GOSSIP_KEY_BYTES:
             report(("security", "gossip_keys", index), "expected base64 of 16, 24 or 32 bytes, got something else")

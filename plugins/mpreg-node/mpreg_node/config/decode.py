@@ -10,7 +10,7 @@ import math
 import re
 import types
 from collections.abc import Mapping
-from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 
 import msgspec
 from msgspec import Meta, Struct
@@ -20,8 +20,6 @@ from mpreg_core.names import Tier, TierName, stored_tier
 from mpreg_node.config.placeholders import why_no_secret
 from mpreg_node.config.problems import Origins, Path, Problem, problem_at
 from mpreg_node.config.quantities import advice, parse_quantity, unit_of
-
-StructT = TypeVar("StructT", bound=Struct)
 
 SECRET = {"secret": True}
 """`Meta(extra=SECRET)` on a field's type keeps its value out of all output."""
@@ -81,7 +79,7 @@ class Decoder:
             self.problem(path, f"expected a mapping, got {kind_of(data)}")
         return {}
 
-    def struct(self, kind: type[StructT], data: object, path: Path) -> StructT | None:
+    def struct[StructT: Struct](self, kind: type[StructT], data: object, path: Path) -> StructT | None:
         """A Struct; None is an empty mapping. A field with a problem gets its default; if it has none, gives None."""
         given = self.mapping(data, path)
         types_of = field_types(kind)
@@ -98,7 +96,7 @@ class Decoder:
             self.problem(path, f"expected the key {key!r}, got none")
         return self.build(kind, values, path) if values.keys() >= required else None
 
-    def build(self, kind: type[StructT], values: Mapping[str, object], path: Path) -> StructT | None:
+    def build[StructT: Struct](self, kind: type[StructT], values: Mapping[str, object], path: Path) -> StructT | None:
         """Build a Struct of individually valid values. Return None if its `__post_init__` refuses them."""
         names = {field.encode_name: field.name for field in msgspec.structs.fields(kind)}
         try:

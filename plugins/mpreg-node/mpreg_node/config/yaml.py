@@ -242,7 +242,7 @@ class _Reader:
                 number = int(text) if kind == "int" else float(text)
                 if math.isfinite(number):
                     return number
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 pass
             return self._problem(node, path, "not a valid number")
         return self._problem(node, path, _TAGGED)

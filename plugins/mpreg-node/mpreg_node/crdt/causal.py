@@ -16,7 +16,7 @@ No write is ever taken for a removed one.
 """
 
 from collections.abc import Iterable
-from typing import ClassVar, Generic, Self, TypeAlias, TypeVar
+from typing import ClassVar, Self, TypeAlias
 
 from msgspec import field, structs
 
@@ -34,8 +34,6 @@ VersionVector: TypeAlias = dict[Actor, Stamp]
 Dots: TypeAlias = dict[Actor, Stamp]
 """The writes that keep a value present: actor -> stamp."""
 
-HeldT = TypeVar("HeldT")
-
 
 class Retiring(State, frozen=True, array_like=True, kw_only=True):
     """`retiring` maps an idle actor without dots to the stamp since which it has none. It is encoded last."""
@@ -43,7 +41,7 @@ class Retiring(State, frozen=True, array_like=True, kw_only=True):
     retiring: dict[Actor, Stamp] = field(default_factory=dict)
 
 
-class CausalState(Retiring, Generic[HeldT], frozen=True, array_like=True):
+class CausalState[HeldT](Retiring, frozen=True, array_like=True):
     """Causal context `seen` and dot store `held`. Invariant: `seen` covers every dot in `held`."""
 
     seen: VersionVector = field(default_factory=dict)

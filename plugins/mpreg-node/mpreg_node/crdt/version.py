@@ -52,7 +52,7 @@ class Version(Struct, frozen=True, array_like=True):
     epoch: Stamp
     state: AnyState
 
-    def merge(self, other: "Version") -> "Version":
+    def merge(self, other: Version) -> Version:
         """Return the least upper bound of both versions."""
         ours, theirs = self._order(), other._order()
         if ours != theirs:
@@ -63,7 +63,7 @@ class Version(Struct, frozen=True, array_like=True):
     def _order(self) -> tuple[bool, Stamp, int]:
         return isinstance(self.state, Decision), self.epoch, _RANK[type(self.state)]
 
-    def erase(self, by: Write) -> "Version":
+    def erase(self, by: Write) -> Version:
         """Return the tombstone of this version."""
         state = self.state.erase(by)
         return Version(self.epoch if state.stamp() else by.stamp, state)

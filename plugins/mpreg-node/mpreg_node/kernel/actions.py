@@ -62,7 +62,7 @@ class Invoke(Struct, frozen=True):
         endpoint: str,
         *,
         idempotent: bool,
-    ) -> "Invoke":
+    ) -> Invoke:
         """Return the action that carries an envelope to its handler."""
         payload, budget_ms, client, trace, *later = structs.astuple(it)
         return Invoke(

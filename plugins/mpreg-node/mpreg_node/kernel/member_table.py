@@ -9,7 +9,6 @@ from collections.abc import Callable, Container, Iterator
 from functools import lru_cache
 from itertools import islice
 from sys import intern
-from typing import TypeVar
 
 from msgspec import Struct, field, structs
 
@@ -66,12 +65,11 @@ def is_credible(member: Member) -> bool:
     )
 
 
-ValueT = TypeVar("ValueT")
 _NO_TAGS: dict[str, str] = {}
 
 
 @lru_cache(maxsize=1024, typed=True)
-def _shared(value: ValueT) -> ValueT:
+def _shared[ValueT](value: ValueT) -> ValueT:
     return value
 
 

@@ -6,7 +6,7 @@ highest. If a member's datagram does not verify, the two nodes exchange their ke
 """
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from mpreg_core.ids import NodeId, Plane
 from mpreg_core.names import Endpoint
@@ -17,8 +17,6 @@ from mpreg_node.kernel.pool_stack import AWAY_NS, PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.strategy_runner import StrategyRunner
 from mpreg_node.wire.seal import is_sealed
-
-DatagramT = TypeVar("DatagramT", bound=tuple[bytes, Any])
 
 TELL_NS = NS_PER_S
 TOLD_MAX = 8
@@ -44,7 +42,9 @@ class DatagramVerifier:
                     return stack, hosted
         return None
 
-    def screen(self, now_ns: int, plane: Plane, datagrams: Sequence[DatagramT]) -> list[DatagramT]:
+    def screen[DatagramT: tuple[bytes, Any]](
+        self, now_ns: int, plane: Plane, datagrams: Sequence[DatagramT]
+    ) -> list[DatagramT]:
         """Filter a burst of (datagram, sender) pairs: keep those that verify, and a few others. This is no step."""
         sealers = [hosted.sealer for stack in self._state.deciding.values() for hosted in stack.by_plane[plane]]
         kept = []

@@ -112,7 +112,7 @@ class PoolStack:
         pool: PoolId,
         tier: PoolTier,
         keys: tuple[bytes, ...],
-        is_news: Callable[["PoolStack", Item], bool],
+        is_news: Callable[[PoolStack, Item], bool],
     ) -> None:
         state.swapped.pop((tier, "consensus"), None)  # of another pool
         if pool in state.engines:

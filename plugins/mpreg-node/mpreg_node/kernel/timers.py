@@ -6,7 +6,7 @@ nothing for the parts that it does not touch. A plugin's part that is no `Schedu
 
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from mpreg_core.toolbox.timers import Timers
 from mpreg_core.units import NEVER_NS, NS_PER_S
@@ -20,8 +20,6 @@ REST_NS = NS_PER_S
 
 STALE_MAX = 64
 """Stale entries that a `TimerQueue` tolerates beyond one for each live entry."""
-
-Key = TypeVar("Key")
 
 
 class Timed(Protocol):
@@ -100,7 +98,7 @@ class Round(Timer):
         self.due_ns = min(self.due_ns, self._state.now_ns if by_ns is None else by_ns)
 
 
-class TimerQueue(Timer, Timers[Key]):
+class TimerQueue[Key](Timer, Timers[Key]):
     """`Timers` as a `Timed` part: the node calls `on_deadline`, in which the owner takes the keys from `pop_due`.
 
     `due_ns` may be early. Most deadlines are cancelled, and a needless call costs less than keeping it exact.

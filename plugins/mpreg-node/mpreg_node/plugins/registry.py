@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from mpreg_balancer_nearest import __version__ as nearest_version
 from mpreg_balancer_nearest import plugin as nearest
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from typer import Typer
 
     from mpreg_core.contracts.command import CommandSpec
-
-SpecT = TypeVar("SpecT", bound=Provided)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +65,7 @@ class Loaded:
     def strategies(self) -> list[AnySpec]:
         return [spec for spec in self.specs if isinstance(spec, StrategySpec)]
 
-    def of(self, kind: type[SpecT]) -> list[SpecT]:
+    def of[SpecT: Provided](self, kind: type[SpecT]) -> list[SpecT]:
         """Return its specs of one kind, such as `ServiceSpec`."""
         return [spec for spec in self.specs if isinstance(spec, kind)]
 
@@ -122,7 +120,7 @@ class Plugins:
         self.strategies = {(each.spec.family, each.spec.name): each for each in strategies}
         self.services = {spec.name: spec for spec in self.of(ServiceSpec)}
 
-    def of(self, kind: type[SpecT]) -> list[SpecT]:
+    def of[SpecT: Provided](self, kind: type[SpecT]) -> list[SpecT]:
         """Return all plugins' specs of one kind, such as `ServiceSpec`, sorted by name."""
         return sorted((spec for plugin in self.loaded for spec in plugin.of(kind)), key=lambda spec: spec.name)
 

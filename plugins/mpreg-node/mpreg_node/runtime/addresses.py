@@ -99,5 +99,5 @@ def addresses_of(host: str) -> list[str]:
     """The IP addresses of a name; none if it does not resolve. It waits for the name server."""
     try:
         return [str(entry[4][0]) for entry in socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []

@@ -31,7 +31,7 @@ class BalancerWatchdog:
     `on_blocked` gets the number of a call before that is interrupted, in the watchdog's thread.
     """
 
-    _in_main_thread: ClassVar[list["BalancerWatchdog"]] = []  # the nodes of a process share the signal
+    _in_main_thread: ClassVar[list[BalancerWatchdog]] = []  # the nodes of a process share the signal
 
     def __init__(self, calls: GuardedCalls, on_blocked: Callable[[int], object]) -> None:
         self._calls = calls

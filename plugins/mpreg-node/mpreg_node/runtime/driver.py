@@ -82,7 +82,7 @@ class Step:
 
     __slots__ = ("_driver",)
 
-    def __init__(self, driver: "Driver") -> None:
+    def __init__(self, driver: Driver) -> None:
         self._driver = driver
 
     def __enter__(self) -> NodeCore:
@@ -368,7 +368,7 @@ class Driver:
 
     # commands
 
-    def step(self) -> "Step":
+    def step(self) -> Step:
         """The node, for a command: `with driver.step() as core`."""
         return self._step
 

@@ -171,7 +171,7 @@ def lineage_of(certificate: x509.Certificate) -> Lineage:
 def has_signed(ca: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(ca)
-    except (InvalidSignature, ValueError, TypeError):
+    except InvalidSignature, ValueError, TypeError:
         return False
     return True
 

@@ -12,16 +12,13 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from mpreg_core.limits import WIRE_VERSION
 from mpreg_core.names import PLANES, Plane
-
-DatagramT = TypeVar("DatagramT", bound=tuple[bytes, Any])
-"""A datagram, and who sent it."""
 
 SEALED_USES_MAX = 1 << 32
 """Datagrams under one key of a session; then the next session begins."""
@@ -154,7 +151,7 @@ class DatagramCipher:
                 opened.drop("unsealed")
         return opened
 
-    def screen(self, plane: Plane, datagrams: Sequence[DatagramT]) -> list[DatagramT]:
+    def screen[DatagramT: tuple[bytes, Any]](self, plane: Plane, datagrams: Sequence[DatagramT]) -> list[DatagramT]:
         """Filter the forged datagrams out of a large batch. `open` detects replays later.
 
         Only the first `UNKNOWN_SESSIONS_MAX` of unknown sessions are tried, because a flood may invent a session for
@@ -221,7 +218,7 @@ class DatagramCipher:
         for cipher in ciphers:
             try:
                 return cipher, cipher.decrypt(head[-12:], datagram[HEAD_BYTES:], head + self._associated_data[plane])
-            except (InvalidTag, ValueError):  # ValueError: it is too short
+            except InvalidTag, ValueError:  # ValueError: it is too short
                 continue
         return None
 

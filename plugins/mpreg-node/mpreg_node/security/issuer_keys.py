@@ -145,7 +145,7 @@ def fetch_key_set(issuer: str, url: str | None) -> KeySet:
 def _json_object(text: str) -> dict[str, Any]:
     try:
         found = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return found if isinstance(found, dict) else {}
 

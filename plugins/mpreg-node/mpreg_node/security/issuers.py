@@ -74,7 +74,7 @@ def _parse(pem: str) -> Authority:
         key = serialization.load_pem_private_key(pem.encode(), password=None)
         is_ca = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
         certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier)
-    except (ValueError, TypeError, UnsupportedAlgorithm, x509.ExtensionNotFound):
+    except ValueError, TypeError, UnsupportedAlgorithm, x509.ExtensionNotFound:
         raise ConfigError(f"{expected}, got something else") from None
     if not is_ca or not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
         raise ConfigError(f"{expected}, got another certificate or another key")

@@ -69,7 +69,7 @@ def named_by_certificate(keys: Sequence[Key], head: Mapping[str, Any]) -> list[K
     """Return those of the trusted `keys` that a header names by `x5c`, or by a thumbprint that is their `kid`."""
     try:
         public = x509.load_der_x509_certificate(b64decode(head["x5c"][0])).public_key()
-    except (LookupError, ValueError, x509.InvalidVersion, UnsupportedAlgorithm):
+    except LookupError, ValueError, x509.InvalidVersion, UnsupportedAlgorithm:
         return [key for key in keys if key.kid and key.kid in (head.get("x5t"), head.get("x5t#S256"))]
     return [key for key in keys if key.public_key == public]
 

@@ -34,7 +34,7 @@ class Secret(Struct, frozen=True, omit_defaults=True):
     def is_valid(self, now_ms: int) -> bool:
         return bool(self.value) and not 0 < self.ends_ms <= now_ms
 
-    def merge(self, other: "Secret") -> "Secret":
+    def merge(self, other: Secret) -> Secret:
         return Secret(
             min(self.value, other.value),
             min(self.added_ms, other.added_ms),

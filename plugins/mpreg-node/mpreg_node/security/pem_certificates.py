@@ -117,7 +117,7 @@ class Certificates:
         """The `thisUpdate` and `nextUpdate` of the newest list of each CA in `crl_file`, in Unix seconds."""
         return self._revoked.periods if self._revoked is not None else ()
 
-    def become(self, other: "Certificates") -> None:
+    def become(self, other: Certificates) -> None:
         """Use another one's certificates for new connections. Transports end those whose certificate was revoked."""
         vars(self).update(vars(other))
 

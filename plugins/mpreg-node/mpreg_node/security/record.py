@@ -5,15 +5,13 @@ partition. The record has secrets, so it is never a key of the replicated store,
 """
 
 from collections.abc import Callable, Mapping
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from mpreg_core.frames.numbers import Natural
 from mpreg_node.security.keyring import Keyring, Secret
-
-T = TypeVar("T")
 
 HubTier = Literal["global", "regional", "local"]
 RingName = Literal["gossip_keys", "token_secrets"]
@@ -70,7 +68,7 @@ class SecurityRecord(Struct, frozen=True, omit_defaults=True):
     issuer: Issuer = Issuer()
     joined: dict[str, Joined] = {}
 
-    def merge(self, other: "SecurityRecord") -> "SecurityRecord":
+    def merge(self, other: SecurityRecord) -> SecurityRecord:
         """Return the least record that includes both. A change is a small record that is merged."""
         return SecurityRecord(
             _union(self.gossip_keys, other.gossip_keys, Secret.merge),
@@ -82,7 +80,7 @@ class SecurityRecord(Struct, frozen=True, omit_defaults=True):
             _union(self.joined, other.joined, max),
         )
 
-    def without_issuer_key(self) -> "SecurityRecord":
+    def without_issuer_key(self) -> SecurityRecord:
         return replace(self, issuer=self.issuer._replace(key=""))
 
     def node_revoked_ms(self, node: str) -> int:
@@ -98,5 +96,5 @@ class SecurityRecord(Struct, frozen=True, omit_defaults=True):
 EMPTY = SecurityRecord()
 
 
-def _union(one: Mapping[str, T], other: Mapping[str, T], merge: Callable[[T, T], T]) -> dict[str, T]:
+def _union[T](one: Mapping[str, T], other: Mapping[str, T], merge: Callable[[T, T], T]) -> dict[str, T]:
     return {**one, **{name: merge(one[name], it) if name in one else it for name, it in other.items()}}

@@ -1,7 +1,6 @@
 """The files in which a node keeps its security record and its join tokens: `DATA_DIR/security/ID.NAME.json`."""
 
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -11,19 +10,17 @@ from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.sockets import reason_of
 from mpreg_node.config.model import NodeSection
 
-T = TypeVar("T")
-
 RECORD, INVITATIONS = "record", "invitations"
 
 
-def load(node: NodeSection, name: str, kind: type[T]) -> T:
+def load[T](node: NodeSection, name: str, kind: type[T]) -> T:
     """Return a file's value, or an empty one if there is no file. Raises `StorageError`."""
     if node.data_dir is None:
         return kind()
     path = _path(node, name)
     try:
         return msgspec.json.decode(path.read_bytes(), type=kind)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return kind()
     except OSError as error:
         raise StorageError(

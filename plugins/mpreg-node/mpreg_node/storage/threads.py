@@ -12,8 +12,8 @@ from anyio.abc import TaskGroup
 
 from mpreg_core.sockets import from_any_thread
 
-Then: TypeAlias = "Callable[[Exception | None], object]"
-Call: TypeAlias = "tuple[Then, Callable[..., object], tuple[object, ...]]"
+Then: TypeAlias = Callable[[Exception | None], object]
+Call: TypeAlias = tuple[Then, Callable[..., object], tuple[object, ...]]
 
 
 class DiskThreads:
@@ -54,12 +54,12 @@ class DiskThreads:
         while self._idle:
             self._idle.pop().put(None)
 
-    def _begin(self) -> "SimpleQueue[Call | None]":
+    def _begin(self) -> SimpleQueue[Call | None]:
         calls: SimpleQueue[Call | None] = SimpleQueue()
         Thread(target=self._work, args=(calls,), name="mpreg disk", daemon=True).start()
         return calls
 
-    def _work(self, calls: "SimpleQueue[Call | None]") -> None:
+    def _work(self, calls: SimpleQueue[Call | None]) -> None:
         while (call := calls.get()) is not None:
             then, function, arguments = call
             error: Exception | None = None
@@ -71,7 +71,7 @@ class DiskThreads:
                 self._soon(self._ended, calls, then, error)
             del call, then, function, arguments, error  # the next call may be far away
 
-    def _ended(self, calls: "SimpleQueue[Call | None]", then: Then, error: Exception | None) -> None:
+    def _ended(self, calls: SimpleQueue[Call | None], then: Then, error: Exception | None) -> None:
         self._idle.append(calls)
         self._busy -= 1
         try:

@@ -102,7 +102,7 @@ class WriteAheadLog:
         sync_folder(self._folder)
         return self._resume(segments)
 
-    def _resume(self, segments: list["_Segment"]) -> list[bytes]:
+    def _resume(self, segments: list[_Segment]) -> list[bytes]:
         """Prepare for appending to the last of these segments, and return the records of all."""
         if segments:
             self._first, self._number = _number(segments[0].name), _number(segments[-1].name)

@@ -147,7 +147,7 @@ class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
         """Of two summaries of one hub the higher is the newer."""
         return self.incarnation, self.sequence, self.word, GRAVITY[self.status]
 
-    def is_same(self, other: "HubSummary") -> bool:
+    def is_same(self, other: HubSummary) -> bool:
         """True if the two differ in nothing but their versions."""
         return self == structs.replace(other, incarnation=self.incarnation, sequence=self.sequence, word=self.word)
 
@@ -164,7 +164,7 @@ class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
             and (self.parent is None or is_id(self.parent))
         )
 
-    def seen_as(self, member: Member | None) -> "HubSummary":
+    def seen_as(self, member: Member | None) -> HubSummary:
         """Return the summary corrected by the hub's member record. A dead hub cannot withdraw its own summary."""
         if member is None:
             return self
@@ -172,11 +172,11 @@ class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
             return structs.replace(self, status=member.status)
         return structs.replace(self, status=member.status, draining=member.draining, address=member.address)
 
-    def bare(self) -> "HubSummary":
+    def bare(self) -> HubSummary:
         """Return the summary without the nodes and services below the hub."""
         return structs.replace(self, ids=(), failed=(), services=None)
 
-    def relayed(self) -> "HubSummary":
+    def relayed(self) -> HubSummary:
         """Return the summary for the pool below: without ids, and without a suspicion, which is not worth a message."""
         services = structs.replace(self.services, ids=()) if self.services is not None else None
         status: Status = "alive" if self.is_present else self.status

@@ -93,7 +93,7 @@ def _checked(name: str, spec: "Checked", options: dict[str, Any], deep: bool, th
     return found
 
 
-def _run(command: Sequence[str], limit_s: float) -> "subprocess.CompletedProcess[str]":
+def _run(command: Sequence[str], limit_s: float) -> subprocess.CompletedProcess[str]:
     """Run a command. On a signal or a timeout, kill it and its children."""
     ending = [it for it in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(it) is not signal.SIG_IGN]  # `nohup`
     told = [(number, signal.signal(number, _exit)) for number in ending]

@@ -32,7 +32,7 @@ class DecisionHistory:
     current run. `before` is the history of the engine that this one follows.
     """
 
-    def __init__(self, before: "DecisionHistory | None" = None) -> None:
+    def __init__(self, before: DecisionHistory | None = None) -> None:
         self.before = before
         self.newest: dict[str, int] = {}
         self.heard: dict[NodeId, dict[str, int]] = {}

@@ -36,7 +36,7 @@ def hostile_messages(
                 # decode it as a node does: a machine never gets an invalid message
                 sender = rng.choice((*known, f"s{rng.randrange(10**9)}", f"s{rng.randrange(10**9)}"))
                 yield sender, msgspec.convert(_value(info, rng, 0), kind, from_attributes=True)
-            except (msgspec.ValidationError, ValueError, OverflowError):
+            except msgspec.ValidationError, ValueError, OverflowError:
                 continue
 
 

@@ -201,7 +201,7 @@ def options(subject: Subject) -> None:
 def _try_option(subject: Subject, name: str, value: Any) -> None:
     try:
         chosen: Struct = msgspec.convert({name: value}, subject.spec.options, strict=False)
-    except (msgspec.ValidationError, ValueError):
+    except msgspec.ValidationError, ValueError:
         return
     try:
         if subject.family == "balancer":

@@ -78,12 +78,12 @@ class Subject:
             routing=made["routing"],
         )
 
-    def pool(self, nodes: int, seed: int, *, watch: Watch | None = None, **faults: float) -> "Pool":
+    def pool(self, nodes: int, seed: int, *, watch: Watch | None = None, **faults: float) -> Pool:
         """A local pool of so many nodes, the hub among them, formed. Raises `NoPoolError` if it does not form."""
         return pool_of(self.parts(watch), nodes, World(seed, Faults(**faults)))
 
 
-def pool_of(parts: PoolBindings, nodes: int, world: World) -> "Pool":
+def pool_of(parts: PoolBindings, nodes: int, world: World) -> Pool:
     """A pool whose nodes have these strategies, in an empty world. Raises `NoPoolError` if it does not form."""
     made = Pool(world, lambda tier: parts, world.seed)
     made.add(HUB, "local", None)

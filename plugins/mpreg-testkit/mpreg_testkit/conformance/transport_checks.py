@@ -306,7 +306,7 @@ async def garbage_is_dropped(subject: Subject) -> None:
             with anyio.move_on_after(WAIT_S):
                 try:
                     await stream.receive()
-                except (anyio.EndOfStream, anyio.BrokenResourceError):
+                except anyio.EndOfStream, anyio.BrokenResourceError:
                     pass
         await until(lambda: sink.dropped > 0, "garbage to be counted as dropped")
         if sink.frames:

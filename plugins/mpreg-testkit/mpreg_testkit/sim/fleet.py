@@ -75,7 +75,7 @@ class Fleet:
         *,
         seed: int = 1,
         latency: LatencyMatrix | None = None,
-    ) -> "Fleet":
+    ) -> Fleet:
         """Start a whole fleet at once. `local` counts hubs per region, and `clusters` nodes per local hub."""
         fleet = cls(parts, seed) if latency is None else cls(parts, seed, latency=latency)  # subclasses may lack it
         for node, tier, region, parent in _places(hubs, regions, local, clusters, latency):

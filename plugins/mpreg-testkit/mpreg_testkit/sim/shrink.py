@@ -2,15 +2,12 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from mpreg_testkit.sim.faults import Fault, Schedule
 from mpreg_testkit.sim.scenario import Plan, Run
 
-T = TypeVar("T")
 
-
-def fewest(parts: Sequence[T], fails: Callable[[list[T]], bool], runs_max: int) -> list[T]:
+def fewest[T](parts: Sequence[T], fails: Callable[[list[T]], bool], runs_max: int) -> list[T]:
     """The fewest parts with which a run still fails: halves are left out, then quarters, down to single ones.
 
     Delta debugging (Zeller 1999), with at most `runs_max` calls of `fails`.

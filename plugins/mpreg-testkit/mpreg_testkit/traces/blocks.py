@@ -30,7 +30,7 @@ class Blocks:
 def _names(cell: str) -> list[str]:
     try:
         names = _decode(cell) if cell.startswith("[") else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         names = None
     if names is None:
         names = [] if cell == MISSING else _NAME.findall(cell)

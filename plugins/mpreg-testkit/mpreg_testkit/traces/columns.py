@@ -2,10 +2,8 @@
 
 from collections.abc import Callable, Sequence
 from itertools import compress
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple, TypeAlias
 from unicodedata import normalize
-
-T = TypeVar("T")
 
 MISSING = "-"
 """The cell of a value that is missing, as in access logs. JSON's `null` becomes this too."""
@@ -21,7 +19,7 @@ class Column(NamedTuple):
     cells: Sequence[str]
     lines: Sequence[int]
 
-    def read(self, parse: Callable[[str], T]) -> list[T]:
+    def read[T](self, parse: Callable[[str], T]) -> list[T]:
         """Parse each cell. `parse` raises `ValueError`, and this adds the place."""
         values: list[T] = []
         for row, cell in enumerate(self.cells):
@@ -31,7 +29,7 @@ class Column(NamedTuple):
                 raise self.error(row, str(error)) from None
         return values
 
-    def only(self, are_kept: Sequence[bool]) -> "Column":
+    def only(self, are_kept: Sequence[bool]) -> Column:
         """Return the column with some of its rows."""
         return Column(self.name, list(compress(self.cells, are_kept)), list(compress(self.lines, are_kept)))
 

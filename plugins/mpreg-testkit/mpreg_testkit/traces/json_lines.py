@@ -45,7 +45,7 @@ def read_fields(text: str, choices: Choices) -> dict[str, Column]:
                     found.setdefault(name, {})[line] = _cell(value)
                 elif len(others) < OTHER_NAMES_MAX:
                     others[name] = None
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             got = f"{shown(written)}: correct or remove the line"
             raise ValueError(f"line {line}: expected one whole JSON object, got {got}") from None
     header = Header(lines[0], [*found, *others])

@@ -6,7 +6,6 @@ from functools import cache, partial
 from itertools import cycle, pairwise
 from math import isnan, nan
 from pathlib import Path
-from typing import TypeVar
 
 from mpreg_core import InvalidInputError
 from mpreg_core.limits import NAME_CHARACTERS_MAX, PRIORITY_MAX
@@ -23,8 +22,6 @@ from mpreg_testkit.traces.numbers import Mark, decimal_mark, is_number, number
 from mpreg_testkit.traces.setup import Setup
 from mpreg_testkit.traces.sheet import read_columns
 from mpreg_testkit.traces.timestamps import seconds_of
-
-T = TypeVar("T")
 
 DAY_S = 86_400
 
@@ -98,7 +95,7 @@ class _Reader:
             it._replace(arrival_s=round(it.arrival_s - first_s, 6), region=it.region or next(callers)) for it in rows
         ]
 
-    def _optional(self, name: str, parse: Callable[[str], T], default: T) -> list[T]:
+    def _optional[T](self, name: str, parse: Callable[[str], T], default: T) -> list[T]:
         return self._columns[name].read(parse) if name else [default] * len(self._lines)
 
     def _pairs(self, names: Mapping[str, str]) -> Iterator[Pairs]:

@@ -17,7 +17,7 @@ class Server:
         instance: Instance,
         requests: Sequence[Request],
         later: Callable[[float, Done], None],
-        on_first_item: Callable[[int, "Server", Work], None],
+        on_first_item: Callable[[int, Server, Work], None],
     ) -> None:
         self.instance = instance
         self.application = Application(instance.slots, self._begin, later)

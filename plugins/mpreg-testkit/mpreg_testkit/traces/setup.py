@@ -136,7 +136,7 @@ class Setup(Struct, frozen=True, kw_only=True):
             for number, it in enumerate(groups, 1)
         ]
 
-    def sized_for(self, demand: float) -> "Setup":
+    def sized_for(self, demand: float) -> Setup:
         """Return the setup with enough default instances in its first region for a `demand_of`."""
         count = min(INSTANCES_MAX, max(2, ceil(demand / SIZED_LOAD / InstanceGroup().slots)))
         return structs.replace(self, instances=(InstanceGroup(count=count, region=self.regions[0]),))

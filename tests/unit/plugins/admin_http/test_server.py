@@ -331,7 +331,7 @@ async def test_garbage_on_the_port_is_refused_and_harms_nobody(node, service):
                     try:
                         while await stream.receive():
                             pass
-                    except (anyio.EndOfStream, anyio.BrokenResourceError):
+                    except anyio.EndOfStream, anyio.BrokenResourceError:
                         pass
         assert (await client.get("/livez")).status_code == 200
 

@@ -54,7 +54,7 @@ def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> N
         for nodes, options in KINDS.values():
             try:
                 chaos(seed, nodes=nodes, **options)
-            except (BrokenPromiseError, AssertionError):
+            except BrokenPromiseError, AssertionError:
                 return
     pytest.fail("500 seeds do not find it")
 

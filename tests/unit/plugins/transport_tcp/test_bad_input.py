@@ -24,7 +24,7 @@ async def is_ended(stream: anyio.abc.SocketStream) -> bool:
     with anyio.fail_after(10):
         try:
             await stream.receive()
-        except (anyio.EndOfStream, anyio.BrokenResourceError):
+        except anyio.EndOfStream, anyio.BrokenResourceError:
             return True
     return False
 

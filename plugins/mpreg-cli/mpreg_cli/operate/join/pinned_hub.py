@@ -92,5 +92,5 @@ class PinnedHub:
         except (OSError, HTTPException, ForbiddenError) as error:
             remedy = "open that port, or run `mpreg invite` at another global hub"
             fail(clean(f"cannot reach {self._url}: {reason_of(error)}; {remedy}"), UNREACHABLE)
-        except (ValueError, LookupError, TypeError, AttributeError):
+        except ValueError, LookupError, TypeError, AttributeError:
             fail(f"{self._url}: expected the response of an mpreg hub, got something else", UNREACHABLE)

@@ -50,7 +50,7 @@ def renew(
         old.verify_directly_issued_by(signer)
         names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         (_,) = names.get_values_for_type(x509.UniformResourceIdentifier)
-    except (InvalidSignature, ValueError, TypeError, x509.ExtensionNotFound):
+    except InvalidSignature, ValueError, TypeError, x509.ExtensionNotFound:
         raise ConfigError(
             "expected the certificate of a node or client that this CA issued", where=str(cert_file)
         ) from None

@@ -12,7 +12,6 @@ running work: one that drains waits for it, and lets its parts pass.
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from typing import TypeVar
 
 import anyio
 import msgspec
@@ -27,8 +26,6 @@ from mpreg_core.errors import (
     HandlerError,
     MpregError,
 )
-
-T = TypeVar("T")
 
 
 @asynccontextmanager
@@ -109,7 +106,7 @@ class Exchange:
             raise
 
 
-def _read(reply: Reply, kind: type[T]) -> T:
+def _read[T](reply: Reply, kind: type[T]) -> T:
     try:
         return msgspec.convert(reply.payload, kind)
     except msgspec.ValidationError as error:

@@ -106,7 +106,7 @@ class Incoming:
         taken, self._taken = self._taken, anyio.Event()
         taken.set()
 
-    def end(self, result: "Ended | MpregError") -> None:
+    def end(self, result: Ended | MpregError) -> None:
         """The handler has returned, or raised; or the reply that it returned broke off."""
         if self.outgoing is not None and isinstance(result, MpregError):
             self.outgoing.fail(result)

@@ -34,12 +34,12 @@ class PrefixView(Struct, frozen=True, array_like=True):
     digest: str = ""
 
     @classmethod
-    def of(cls, access: Access, prefix: str) -> "PrefixView":
+    def of(cls, access: Access, prefix: str) -> PrefixView:
         """Return the caller's view now."""
         return cls.under(access.authorization, access.identity, prefix)
 
     @classmethod
-    def under(cls, authorization: Authorization, identity: Identity, prefix: str) -> "PrefixView":
+    def under(cls, authorization: Authorization, identity: Identity, prefix: str) -> PrefixView:
         """Return the view that these roles give a caller."""
         roles = authorization.roles_of(identity)
         if at_least(roles, "viewer") or not authorization.is_enforced(roles):
@@ -70,11 +70,11 @@ class PrefixView(Struct, frozen=True, array_like=True):
         return text if len(text) <= VIEW_CHARACTERS_MAX else PrefixView(None, _digest(self)).encode()
 
     @classmethod
-    def decode(cls, text: str) -> "PrefixView":
+    def decode(cls, text: str) -> PrefixView:
         """Return the view that a caller claims to have had. An invalid one is unknown."""
         try:
             return msgpack.decode(urlsafe_b64decode(text[:VIEW_CHARACTERS_MAX]), type=cls)
-        except (ValueError, RecursionError, DecodeError):
+        except ValueError, RecursionError, DecodeError:
             return cls()
 
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from secrets import token_hex
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import anyio
 from msgspec import Meta, Struct, field, msgpack, structs
@@ -45,7 +45,6 @@ from mpreg_node.runtime import clock
 
 logger = logging.getLogger("mpreg.node")
 
-T = TypeVar("T")
 
 TIMEOUT_S = 3.0
 LEFT_FOR_NEXT = 0.7
@@ -323,7 +322,7 @@ class InstanceFetcher:
     def _is_stale(self, cached: Cached) -> bool:
         return len(self._cache) >= CACHED_MAX or (cached.until_ns <= clock.now_ns() and not cached.lock.locked())
 
-    async def fetch(self, node: NodeId, service: str, call: Struct, kind: type[T], timeout_s: float) -> T:
+    async def fetch[T](self, node: NodeId, service: str, call: Struct, kind: type[T], timeout_s: float) -> T:
         """Call another node, and assemble its response from all parts. Raises `MpregError`."""
         return await fetch(partial(self._request, node, timeout_s), service, call, kind)
 
@@ -335,7 +334,7 @@ class InstanceFetcher:
 
     # paged responses
 
-    def in_parts(self, answer: Callable[[T], Awaitable[object]]) -> Callable[[T], Awaitable[bytes]]:
+    def in_parts[T](self, answer: Callable[[T], Awaitable[object]]) -> Callable[[T], Awaitable[bytes]]:
         """A service that gives the first part of its answer, and keeps the rest for `part`."""
 
         async def first_part(call: T) -> bytes:

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 import anyio
 from msgspec import UNSET, Struct, structs
@@ -35,8 +34,6 @@ from mpreg_node.features.shared.journaled_store import REGISTRATIONS_JOURNAL
 from mpreg_node.kernel.state import has_protocol
 from mpreg_node.runtime.driver import Driver
 from mpreg_node.wire.registration_rows import SINCE_PROTOCOL, has_details
-
-T = TypeVar("T")
 
 TAKEOVER_S = 4.0
 """Time that a call waits for another hub to take over, if that of its instance has just failed."""
@@ -162,7 +159,7 @@ class Registrations:
         await anyio.sleep(REPLICATED_S)
         return await self._write(change)
 
-    async def _write(self, change: Callable[[NodeCore], T]) -> T:
+    async def _write[T](self, change: Callable[[NodeCore], T]) -> T:
         result = await self._commands.write(REGISTRATIONS_JOURNAL, change)
         await self._until_mirrored()
         return result
@@ -293,7 +290,7 @@ class Registrations:
             if hub is not None:
                 try:
                     return [await self._forward(hub, call)]
-                except (NoRouteError, RequestTimeoutError, UnavailableError):
+                except NoRouteError, RequestTimeoutError, UnavailableError:
                     if is_late:
                         raise
                     if hub not in refused:
@@ -338,7 +335,7 @@ class Registrations:
             holders += ((node in refused, False, node) for node in nodes)
         return next((node for _, _, node in sorted(holders) if node != core.state.id), None)
 
-    async def _at_parent(self, call: ClustersCall, kind: type[T]) -> T:
+    async def _at_parent[T](self, call: ClustersCall, kind: type[T]) -> T:
         state = self._core.state
         if state.parent is None or self._core.uplink.is_stranded():
             why = "; ".join(self._core.joining.trouble())

@@ -36,7 +36,7 @@ class LoadBalancer:
         self._perform = node.perform
         self._name = name
 
-    def begin(self, service: str, avoid: tuple[str, ...] = ()) -> "Attempt":
+    def begin(self, service: str, avoid: tuple[str, ...] = ()) -> Attempt:
         """Begin an attempt at the best backend. For a retry, `avoid` has the `key` of each earlier pick.
 
         Raises `NoRouteError` if there is no backend, or if the node drains and this is no retry.
@@ -54,7 +54,7 @@ class LoadBalancer:
         *,
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
-    ) -> "Attempt":
+    ) -> Attempt:
         """As `begin`, but within the instance's concurrency limit: send nothing until the attempt `has_slot`.
 
         `tags` and `key` are as in `request`. With either, await `prepare` first.

@@ -136,7 +136,7 @@ class Admission:
         """Return the new hub's chain, as PEM. Its certificate lasts as long as this hub's."""
         try:
             key = serialization.load_pem_public_key(public_key.encode())
-        except (ValueError, UnsupportedAlgorithm):
+        except ValueError, UnsupportedAlgorithm:
             key = None
         if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
             raise InvalidInputError("expected an ECDSA P-256 key as PEM, got something else", where="public_key")

@@ -14,7 +14,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cached_property
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import anyio
 from msgspec import MsgspecError, msgpack
@@ -30,8 +30,6 @@ from mpreg_core.toolbox.silence import BYTES_PER_S_MIN
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.api.security.messages import Call
 from mpreg_node.security.pem_certificates import Certificates
-
-T = TypeVar("T")
 
 TIMEOUT_S = 3.0
 """Timeout of each of the two requests, plus the time of its bytes on a thin link."""
@@ -94,7 +92,7 @@ class Tunnel:
         self._handshakes: dict[bytes, _Session] = {}
         node.add_handler(SECURITY_TUNNEL, self._on_request)
 
-    async def call(self, node: NodeId, compose: Callable[[Peer], Call], kind: type[T]) -> T:
+    async def call[T](self, node: NodeId, compose: Callable[[Peer], Call], kind: type[T]) -> T:
         """Verify a node, and then send it the result of `compose`. Raises `MpregError`."""
         with _mapped_errors():
             session, name = _Session(self._tls, is_server=False), secrets.token_bytes(_ID_BYTES)

@@ -27,7 +27,7 @@ from mpreg_client.wire.services import (
     to_json,
 )
 from mpreg_client.wire.windows import LateWriteError
-from mpreg_core.api.messages import Json, T, TypeForm, Value
+from mpreg_core.api.messages import Json, TypeForm, Value
 from mpreg_core.api.state import (
     ANYTHING,
     DEFAULT_SCOPE,
@@ -236,13 +236,13 @@ class Keys(KeyValueBase, StateApi):
         with suppress(NotFoundError):  # without the feature, there are none
             await self._feature(LOCKS).give_back()
 
-    def list(
+    def list[T = Any](
         self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
     ) -> tuple[Sequence[StateEntry[T]], int]:
         found, revision = self.iterate(prefix, scope=scope)
         return [typed_entry(entry, kind) for entry in found], revision
 
-    async def scan(
+    async def scan[T = Any](
         self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
     ) -> Sequence[StateEntry[T]]:
         return self.list(prefix, kind, scope=scope)[0]

@@ -164,7 +164,7 @@ class Watchers:
         for waiting in (*self._waiting.values(), *self._below.values()):
             self._wake(waiting, 0)
 
-    def _wake(self, waiting: "list[OneShot[int]] | tuple[()]", revision: int) -> None:
+    def _wake(self, waiting: list[OneShot[int]] | tuple[()], revision: int) -> None:
         for waiter in waiting:
             if not waiter.done():
                 waiter.set_result(revision)

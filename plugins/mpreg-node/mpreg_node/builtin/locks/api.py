@@ -77,7 +77,7 @@ class LocksApi:
         if owner := self._owner(call):
             try:
                 return await self._forward(owner, call, call.timeout)
-            except (ConflictError, NoQuorumError, NotFoundError):
+            except ConflictError, NoQuorumError, NotFoundError:
                 raise
             except MpregError:
                 pass  # the owner is lost, or of an older release: this node can do the same
@@ -100,13 +100,13 @@ class LocksApi:
             try:
                 await self._forward(owner, call)
                 return
-            except (ConflictError, NoQuorumError, NotFoundError):
+            except ConflictError, NoQuorumError, NotFoundError:
                 raise
             except MpregError as error:
                 may_be_gone = not error.definite
         try:
             await remove()
-        except (ConflictError, NotFoundError):
+        except ConflictError, NotFoundError:
             if not may_be_gone:
                 raise
 

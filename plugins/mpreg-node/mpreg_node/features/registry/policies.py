@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Annotated, Any, Generic, TypeAlias, TypeVar
+from typing import Annotated, Any, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType, ValidationError, convert
 
@@ -13,8 +13,6 @@ from mpreg_core.api.state import Scope
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.limits import SPLIT_SHARES_MAX, TAGS_MAX
 from mpreg_node.features.registry.failover import Failover
-
-PolicyT = TypeVar("PolicyT")
 
 CheckBalancer: TypeAlias = Callable[["ServicePolicy"], None]
 """Raises `InvalidInputError` if this node cannot use a policy's balancer, or an older node would ignore the policy."""
@@ -60,7 +58,7 @@ class ServicePolicy(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 @dataclass(frozen=True, eq=False)
-class PolicyKind(Generic[PolicyT]):
+class PolicyKind[PolicyT]:
     """The keys `<prefix><service>`, whose values have the type `schema`. Errors show `name` and `form`."""
 
     prefix: str

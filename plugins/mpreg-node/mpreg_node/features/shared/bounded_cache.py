@@ -2,13 +2,9 @@
 
 from collections import OrderedDict
 from collections.abc import Sequence
-from typing import Generic, TypeVar
-
-KeyT = TypeVar("KeyT")
-T = TypeVar("T")
 
 
-class BoundedCache(Generic[KeyT, T]):
+class BoundedCache[KeyT, T]:
     """Entries that expire. Above `count_max` entries or `bytes_max` bytes, the oldest are evicted.
 
     Until `incomplete_until_ns`, an entry is missing that was evicted before it expired. `was_too_many` is true if the

@@ -5,7 +5,7 @@ engine of this node decides are not among them: its own journal has them.
 """
 
 from collections.abc import Callable, Collection, Iterable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from mpreg_core.errors import MpregError, StorageError, UnavailableError
 from mpreg_core.ids import NodeId
@@ -15,7 +15,6 @@ STATE_JOURNAL = "state"
 REGISTRATIONS_JOURNAL = "clusters"
 CUSTODY_JOURNAL = "custody"
 
-KeyT = TypeVar("KeyT")
 
 CHECKPOINT_BYTES_MIN = 4 * 1024 * 1024
 """A journal is compacted when the records after its checkpoint exceed both this and twice the checkpoint."""
@@ -32,7 +31,7 @@ def not_synced(node: NodeId) -> UnavailableError:
     return UnavailableError(message, where=node, definite=False)
 
 
-class Journalable(Protocol[KeyT]):
+class Journalable[KeyT](Protocol):
     """A store that can be journaled. `unsaved` has the keys that changed since the last record."""
 
     unsaved: dict[KeyT, None]
@@ -50,7 +49,7 @@ class JournaledStore:
     checkpoint, if these are more than the held ones.
     """
 
-    def __init__(
+    def __init__[KeyT](
         self,
         state: NodeState,
         store: Journalable[KeyT],

@@ -6,7 +6,7 @@ loop for ever.
 """
 
 from collections.abc import Callable, Iterator
-from typing import Generic, Protocol, TypeAlias, TypeVar
+from typing import Protocol, TypeAlias
 
 from msgspec import Struct, msgpack, structs
 
@@ -49,13 +49,7 @@ class IndexedNotice(Protocol):
         """The notice itself."""
 
 
-NoticeT = TypeVar("NoticeT", bound=Notice)
-
-
-HeldT = TypeVar("HeldT", bound=IndexedNotice)
-
-
-class Notices(Generic[NoticeT, HeldT]):
+class Notices[NoticeT: Notice, HeldT: IndexedNotice]:
     """The notices of one topic. `hold` indexes an incoming notice, and `changed` is called after each change."""
 
     def __init__(

@@ -118,7 +118,7 @@ class Rows:
         self.digest = 0
         self.size = 0
 
-    def copy(self) -> "Rows":
+    def copy(self) -> Rows:
         made = Rows()
         made.rows, made.digest, made.size = dict(self.rows), self.digest, self.size
         return made

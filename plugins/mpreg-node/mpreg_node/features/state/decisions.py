@@ -555,7 +555,7 @@ class Decisions(Feature):
         try:
             decree = _decrees.decode(event.value)
             full, text = read_path(decree.scope, event.key), encode_value(decode_value(decree.value))
-        except (ValueError, RecursionError, msgspec.MsgspecError, InvalidInputError):
+        except ValueError, RecursionError, msgspec.MsgspecError, InvalidInputError:
             self._state.count("mpreg_state_refused_total", code="bad_decree")
             return None
         if len(self._indexes) < INDEXES_MAX or full in self._indexes:
@@ -603,7 +603,7 @@ class Decisions(Feature):
             for full, payload in read_snapshot(event.state)[1]:
                 item = state_item(full, payload, self._state.id, self._state.wall_ms)
                 self._replication.on_remote(stack, item)
-        except (ProtocolError, ValueError):
+        except ProtocolError, ValueError:
             self._state.count("mpreg_state_refused_total", code="bad_snapshot")
 
     def _wait(self, name: str, answer: Answer, timeout_ns: int) -> None:

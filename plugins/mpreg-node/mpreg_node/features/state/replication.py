@@ -29,12 +29,7 @@ from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.restore import RESTORED
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.version import encode
-from mpreg_node.features.registry.policies import (
-    CheckBalancer,
-    PolicyKind,
-    PolicyT,
-    check_policy,
-)
+from mpreg_node.features.registry.policies import CheckBalancer, PolicyKind, check_policy
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL, JournaledStore
 from mpreg_node.features.state.engine_progress import EngineProgress
 from mpreg_node.features.state.restores import Restores
@@ -178,7 +173,7 @@ class Replication(Feature):
         found = [full for full in self.scopes.everywhere(key) if self.store.entry(full) is not None]
         return [f"scope {full.scope} ({full.pool})" for full in found]
 
-    def policy(self, kind: PolicyKind[PolicyT], service: str) -> PolicyT | None:
+    def policy[PolicyT](self, kind: PolicyKind[PolicyT], service: str) -> PolicyT | None:
         """A policy of a service, if there is one that can be read."""
         entry = self.store.entry(full_key("federation", "", f"{kind.prefix}{service}"))
         try:

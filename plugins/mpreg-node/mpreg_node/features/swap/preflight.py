@@ -34,7 +34,7 @@ class PendingPreflight:
     open: set[NodeId]
     lacks: dict[NodeId, str]
     due_ns: int
-    then: "PreflightCallback"
+    then: PreflightCallback
 
 
 PreflightCallback = Callable[[Mapping[NodeId, str], bool], object]

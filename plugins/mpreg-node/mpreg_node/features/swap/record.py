@@ -92,11 +92,11 @@ class Strategies(Struct, frozen=True):
         is_changing = self.swap is not None and self.swap.family == family and not self.swap.shadow
         return self.swap.to if self.swap is not None and is_changing else self.pick(family)
 
-    def prepared(self, change: Change) -> "Strategies":
+    def prepared(self, change: Change) -> Strategies:
         """All members begin to run the new strategy beside the old one."""
         return structs.replace(self, swap=change)
 
-    def committed(self, engine: Engine | None = None) -> "Strategies":
+    def committed(self, engine: Engine | None = None) -> Strategies:
         """The new strategy leads. `engine`: if it is the consensus engine."""
         assert self.swap is not None
         done = structs.replace(self, epoch=self.epoch + 1, swap=None, done=self.swap.id, undone="")
@@ -106,11 +106,11 @@ class Strategies(Struct, frozen=True):
             return structs.replace(done, balancer=self.swap.to)
         return structs.replace(done, runs={**self.runs, self.swap.family: self.swap.to})
 
-    def without_shadow(self) -> "Strategies":
+    def without_shadow(self) -> Strategies:
         """The strategy in the shadow ends."""
         return self.rolled_back("the shadow run has ended")
 
-    def rolled_back(self, why: str) -> "Strategies":
+    def rolled_back(self, why: str) -> Strategies:
         """The old strategy goes on alone."""
         return structs.replace(self, swap=None, undone=why)
 

@@ -49,7 +49,7 @@ class Counts(NamedTuple):
             return "healthy"
         return "degraded" if self.healthy or self.degraded else "unhealthy"
 
-    def degrade(self, count: int) -> "Counts":
+    def degrade(self, count: int) -> Counts:
         """Return the counts with so many healthy instances as degraded."""
         return self._replace(healthy=self.healthy - count, degraded=self.degraded + count)
 

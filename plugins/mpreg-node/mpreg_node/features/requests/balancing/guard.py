@@ -11,7 +11,7 @@ call may not return, which only `runtime/balancer_watchdog.py` can see. That one
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from math import isnan
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from mpreg_balancer_nearest.plugin import SPEC
 from mpreg_core.contracts.balancer import Balancer, BalancerCandidate, BalancerContext, BalancerRequest, Refusal
@@ -20,8 +20,6 @@ from mpreg_core.errors import ContractViolationError, PluginError, in_words, pla
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.state import NodeState
-
-ResultT = TypeVar("ResultT")
 
 HOLD_NS = 2 * NS_PER_S
 """A balancer has stalled if it holds requests for this long in total, starts none, and all candidates are idle."""
@@ -89,7 +87,7 @@ class SelectedBalancer:
         """True if a hub asks it even if the only candidate is another hub."""
         return self.is_gate or self.binding.observes_calls
 
-    def is_same(self, other: "SelectedBalancer") -> bool:
+    def is_same(self, other: SelectedBalancer) -> bool:
         """True if that is this balancer with these options."""
         ours, theirs = ((it.binding.strategy, it.binding.options, it.is_required) for it in (self, other))
         return ours == theirs
@@ -166,7 +164,7 @@ class BalancerGuard:
                 self._fail("rank", error)
         return self._default.rank(now_ns, request)
 
-    def _call(self, method: Callable[..., ResultT], *arguments: object) -> ResultT:
+    def _call[ResultT](self, method: Callable[..., ResultT], *arguments: object) -> ResultT:
         calls = self._calls
         calls.count += 1
         if calls.count == self.state.interrupted_call:  # in a replay

@@ -85,7 +85,7 @@ class OperatingPoint(NamedTuple):
     latency_ns: int
 
     @staticmethod
-    def of(samples: Collection[Sample]) -> "OperatingPoint":
+    def of(samples: Collection[Sample]) -> OperatingPoint:
         latencies = sorted(it.took_ns for it in samples)
         return OperatingPoint(sum(it.in_flight for it in samples) / len(samples), latencies[len(samples) // 4])
 

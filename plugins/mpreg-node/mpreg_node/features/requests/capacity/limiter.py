@@ -48,7 +48,7 @@ class Load(Protocol):
     Below `room` active ones, which its limiter sets, the next call may start without asking.
     """
 
-    limiter: "Limiter"
+    limiter: Limiter
     active: int
     streaming: int
     room: int
@@ -69,7 +69,7 @@ class Queue(Protocol):
     state: NodeState
     length: int
     adapted_until_ns: int
-    freed: dict["Limiter", None]
+    freed: dict[Limiter, None]
 
     @property
     def is_shedding(self) -> bool: ...
@@ -77,7 +77,7 @@ class Queue(Protocol):
     @property
     def best_rank(self) -> float: ...
 
-    def on_slot(self, limiter: "Limiter") -> None: ...
+    def on_slot(self, limiter: Limiter) -> None: ...
 
     def drain(self) -> None: ...
 
@@ -87,11 +87,11 @@ class Queue(Protocol):
 class Sharing(Protocol):
     """The `SharedSlots` of a limiter whose limit also counts the calls of other services."""
 
-    loads: dict["Limiter", Load]
+    loads: dict[Limiter, Load]
 
-    def taken_by_others(self, limiter: "Limiter") -> int: ...
+    def taken_by_others(self, limiter: Limiter) -> int: ...
 
-    def has_rivals(self, limiter: "Limiter") -> bool: ...
+    def has_rivals(self, limiter: Limiter) -> bool: ...
 
     def on_freed(self) -> None: ...
 

@@ -51,7 +51,7 @@ class Throughput(Struct, frozen=True):
     spread_ns: float = 0.0
 
     @staticmethod
-    def of(limiters: Sequence[Limiter]) -> "Throughput":
+    def of(limiters: Sequence[Limiter]) -> Throughput:
         """A limiter without samples counts as being as fast as the others."""
         slots = taken = samples = timed = 0
         rate = streamed = spread = 0.0

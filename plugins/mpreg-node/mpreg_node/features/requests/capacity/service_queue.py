@@ -27,7 +27,7 @@ class ServiceQueues:
         self.services: dict[str, ServiceQueue] = {}
         self.timers: TimerQueue[tuple[ServiceQueue, Waiter | None]] = TimerQueue(self.run)
 
-    def acquire(self, service: str) -> "ServiceQueue":
+    def acquire(self, service: str) -> ServiceQueue:
         """Return the queue for a new limiter, which must `release` it."""
         queue = self.services.get(service) or self.services.setdefault(service, ServiceQueue(self, service))
         queue.users += 1
@@ -38,7 +38,7 @@ class ServiceQueues:
         self.of(waiter.wait.limiters).remove(waiter)
 
     @staticmethod
-    def of(limiters: Sequence[Limiter]) -> "ServiceQueue":
+    def of(limiters: Sequence[Limiter]) -> ServiceQueue:
         """Return the queue of some limiters of one service."""
         queue = limiters[0].queue
         assert isinstance(queue, ServiceQueue)

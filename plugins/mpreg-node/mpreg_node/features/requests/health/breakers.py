@@ -130,7 +130,7 @@ class FailureRun(Struct):
 class Backend:
     """Circuit breaker and statistics of one backend of one service. `name` is the id of the instance or member."""
 
-    service: "ServiceHealth"
+    service: ServiceHealth
     key: str
     name: str
     used_ns: int

@@ -65,17 +65,17 @@ class Tally(NamedTuple):
     def total(self) -> int:
         return self.good + self.bad
 
-    def is_worse(self, other: "Tally") -> bool:
+    def is_worse(self, other: Tally) -> bool:
         """Return True if this failure rate is at least `GAP_MIN` above the other."""
         return bool(self.total and other.total) and self.bad / self.total - other.bad / other.total >= GAP_MIN
 
-    def chance(self, other: "Tally") -> float:
+    def chance(self, other: Tally) -> float:
         """Return the one-sided p-value of Fisher's exact test that this failure rate is above the other."""
         both, bad = self.total + other.total, self.bad + other.bad
         ways = (comb(self.total, it) * comb(other.total, bad - it) for it in range(self.bad, min(bad, self.total) + 1))
         return sum(ways) / comb(both, bad)
 
-    def stands_out(self, other: "Tally", chance_max: float = CHANCE_MAX) -> bool:
+    def stands_out(self, other: Tally, chance_max: float = CHANCE_MAX) -> bool:
         """Return True if this failure rate is worse than the other, and chance does not explain it."""
         if not self.is_worse(other):
             return False

@@ -67,12 +67,12 @@ class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
         return self.node is None and self.instance is None and self.climb is None
 
     @property
-    def kind(self) -> "FlowKey":
+    def kind(self) -> FlowKey:
         """The same for all flows that differ only in the value of a sticky request's key."""
         return self if self.selection is None else structs.replace(self, selection=self.selection.kind)
 
     @property
-    def target(self) -> "FlowKey":
+    def target(self) -> FlowKey:
         """The key of all requests for the same service, node, instance and tags, whichever way they take.
 
         The hubs do not tell a proxy whether a route may return, so for its requests any tags count alike.
@@ -161,7 +161,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
         return_ms: int = 0,
         wait_for_ready: bool = False,
         transit_ms: int = 0,
-    ) -> "RequestFrame":
+    ) -> RequestFrame:
         """Return the frame that carries an envelope to the next hop, with the budget that is left."""
         return RequestFrame(
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,

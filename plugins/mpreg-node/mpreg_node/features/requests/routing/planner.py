@@ -84,7 +84,7 @@ class Demand(Struct, frozen=True, gc=False):
             groups = (group for group in groups if it.has(group.labels) and not (group.is_opaque and it.feature))
         return [self._counted(group) for group in groups]
 
-    def confined(self, region: Region) -> "Demand":
+    def confined(self, region: Region) -> Demand:
         return structs.replace(self, region=region, is_confined=True)
 
     def _counted(self, group: InstanceGroup) -> InstanceGroup:

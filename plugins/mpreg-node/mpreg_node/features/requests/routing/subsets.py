@@ -38,7 +38,7 @@ class Selection(Selector, frozen=True, array_like=True, gc=False):
     is_returned: bool = False
 
     @staticmethod
-    def of(selector: Selector) -> "Selection":
+    def of(selector: Selector) -> Selection:
         return Selection(selector.tags, selector.key)
 
     @property
@@ -52,7 +52,7 @@ class Selection(Selector, frozen=True, array_like=True, gc=False):
         return tuple(sorted({*self.asked, *(self.subset or EVERY_INSTANCE).names}))
 
     @property
-    def kind(self) -> "Selection":
+    def kind(self) -> Selection:
         """The same for all keys, which share one plan."""
         return Selection(self.tags, 1, self.subset, self.is_returned) if self.key else self
 

@@ -37,13 +37,13 @@ class OpenAttempts:
 
     def open(
         self, judge: Judge, backend: Backend, sample: Caller | None, sent_ns: int, budget_ms: int, in_flight: int
-    ) -> "OpenAttempt":
+    ) -> OpenAttempt:
         """Take over an attempt that is active at a backend. The arguments are as in `Attempt`."""
         opened = OpenAttempt(self, judge, backend, sample, sent_ns, self.state.now_ns, budget_ms, in_flight)
         self.timers.set(opened, self.state.now_ns + OVERTAKEN_NS_MIN)
         return opened
 
-    def resume(self, backend: Backend, sample: Caller) -> "OpenAttempt":
+    def resume(self, backend: Backend, sample: Caller) -> OpenAttempt:
         """Count a stream that was running before it came this way. No limit can refuse it."""
         backend.active += 1
         now_ns = self.state.now_ns
