@@ -22,8 +22,10 @@ from typing import (
     Any,
     Concatenate,
     Never,
+    ParamSpec,
     Self,
     TypeAlias,
+    TypeVar,
     Unpack,
     get_args,
     overload,
@@ -59,6 +61,12 @@ from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateC
 from mpreg_core.errors import LeaseLostError, UnavailableError
 
 _Outcome: TypeAlias = Payload | Iterator[Payload]
+
+# Programs of 0.4.0 may import these.
+P = ParamSpec("P")
+R = TypeVar("R")
+S = TypeVar("S")
+V = TypeVar("V")
 
 
 def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
