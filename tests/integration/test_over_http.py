@@ -5,12 +5,12 @@ import re
 import shutil
 import socket
 import subprocess
-import urllib.request
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import httpx2
 import pytest
 from free_ports import free_ports
 
@@ -251,8 +251,9 @@ def test_prometheus_follows_nodes_and_instances(hubs, tmp_path, module_tools):
     address = f"127.0.0.1:{free_ports(1)[0]}"
 
     def targets(job):
-        with suppress(OSError), urllib.request.urlopen(f"http://{address}/api/v1/targets", timeout=5) as response:
-            found = json.load(response)["data"]["activeTargets"]
+        with suppress(httpx2.HTTPError):
+            response = httpx2.get(f"http://{address}/api/v1/targets", trust_env=False).raise_for_status()
+            found = response.json()["data"]["activeTargets"]
             return [it["labels"] for it in found if it["labels"]["job"] == job and it["health"] == "up"]
 
     def services():

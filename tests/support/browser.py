@@ -98,4 +98,5 @@ def _call(url: str, body: object = None, method: str | None = None) -> Any:
         with urlopen(Request(url, data, {"content-type": "application/json"}, method=method), timeout=60) as answer:
             return json.load(answer)["value"]
     except HTTPError as error:
-        raise AssertionError(json.load(error)["value"]["message"]) from None
+        with error:
+            raise AssertionError(json.load(error)["value"]["message"]) from None

@@ -102,8 +102,12 @@ class Etcd:
         request = urllib.request.Request(self.endpoints[0] + path, json.dumps(coded).encode())
         if token:
             request.add_header("authorization", token)
-        with urllib.request.urlopen(request, timeout=5, context=context) as response:
-            return json.load(response)
+        try:
+            with urllib.request.urlopen(request, timeout=5, context=context) as response:
+                return json.load(response)
+        except urllib.error.HTTPError as error:
+            error.close()
+            raise
 
 
 def _run(*command):

@@ -183,7 +183,7 @@ async def excerpt(node):
         async def run(words, **given):
             (block,) = (it for it in blocks if words in it)
             names = known | given
-            if running := eval(compile(block, words, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names):  # noqa: S307
+            if running := eval(compile(block, "<page>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names):  # noqa: S307
                 await running
             return names
 
