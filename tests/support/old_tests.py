@@ -29,8 +29,10 @@ KINDS = ("corrected", "reworded", "conflict", "not-promised")
 """Why a test may fail: a wrong result was corrected, a message was reworded, `docs/reference/compatibility.md` names a
 conflict between two releases, or the test asserts something that is not promised."""
 
-WARNINGS = "error\nignore:.* is deprecated; use :DeprecationWarning"
-"""An old name may warn."""
+WARNINGS = """error
+ignore:.* is deprecated; use :DeprecationWarning
+ignore:Module globals is missing:DeprecationWarning:linecache"""
+"""An old name may warn. So does Python of a traceback through an excerpt that a test of 0.4.0 compiles."""
 
 STARTS_NODE = re.compile(r"'mpreg(_cli)?', 'run'|tools\.node\(")
 USES_CLIENT = re.compile(r"\bmpreg_client\b|\bmpreg\.sync\b|'mpreg_cli', (?!'run')|\.mpreg\(|\['mpreg', 'run'\]")
