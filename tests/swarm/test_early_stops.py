@@ -1,10 +1,10 @@
-"""Hubs stop one after the other, when their pool has just been founded and only the founder knows its voters."""
+"""Hubs stop soon after their pool was founded, or soon after each other. None waits for its drain timeout."""
 
 from random import Random
 
 import pytest
 from swarm import system
-from swarm.federation import Federation
+from swarm.federation import Federation, formed
 from swarm.plan import calm
 
 
@@ -27,3 +27,14 @@ def test_no_hub_waits_for_a_change_of_the_voters_that_the_others_refuse(tmp_path
                 assert federation.wait(lambda hub=hub: not hub.is_alive, 4, 0.004), f"{hub.name} stays"
         finally:
             federation.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("engine", "hubs", "seed"), [("quorum", 3, 0), ("quorum", 5, 10), ("raft", 3, 7)])
+def test_no_hub_waits_for_one_that_was_stopped_with_it(tmp_path, engine, hubs, seed):
+    rng = Random(seed)
+    with formed(calm(seed, engine, f"hubs:{hubs}", {}), tmp_path) as federation:
+        for hub in rng.sample(federation.hubs, hubs):
+            hub.stop()
+            federation.world.run(rng.choice((0.001, 0.003, 0.01, 0.03)))
+        assert federation.wait(lambda: not any(hub.is_alive for hub in federation.hubs), 4, 0.01)

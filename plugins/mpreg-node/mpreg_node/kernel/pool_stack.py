@@ -55,6 +55,9 @@ ABSENT_NS = 15 * NS_PER_S
 RESTART_NS = 300 * NS_PER_S
 """Time for which a hub that was shut down remains one of three voters."""
 
+LEAVING_NS = 2 * NS_PER_S
+"""A voter that has left, and has been silent for this long, gets no `Goodbye`: its machine may be off."""
+
 LINGER_NS = 500 * NS_PER_MS
 """Time for which such a hub still runs. If another one leaves at the same moment, it must vote on their removal."""
 
@@ -657,7 +660,14 @@ class PoolStack:
             hosted.call("on_leave")
         self.set_voters()
         staying = sorted(self.table.present(), key=lambda member: (member.tier != self.tier, member.started_ms))
-        state.tell([member.address for member in staying[:GOODBYES]], Goodbye(self.pool, me))
+        told = staying[:GOODBYES] + self._leaving()[:GOODBYES]
+        state.tell([member.address for member in told], Goodbye(self.pool, me))
+
+    def _leaving(self) -> list[Member]:
+        """Return the voters that have left and may still vote. They no longer gossip, and would wait for this node."""
+        entries = (self.table.get(node) for node in self.counted() if node != self.state.id)
+        left = (entry for entry in entries if entry is not None and entry.member.status == "left")
+        return [it.member for it in left if self.state.now_ns - max(it.since_ns, it.heard_ns) < LEAVING_NS]
 
     def vote_only(self) -> None:
         """Stop all machines but the engine, whose vote the others may still need after this node has left."""
