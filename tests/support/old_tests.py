@@ -31,8 +31,9 @@ conflict between two releases, or the test asserts something that is not promise
 
 WARNINGS = """error
 ignore:.* is deprecated; use :DeprecationWarning
-ignore:Module globals is missing:DeprecationWarning:linecache"""
-"""An old name may warn. So does Python of a traceback through an excerpt that a test of 0.4.0 compiles."""
+ignore:Module globals is missing:DeprecationWarning:linecache
+ignore:Implicitly cleaning up <HTTPError:ResourceWarning"""
+"""An old name may warn. So does Python of the code of two tests of 0.4.0: a compiled excerpt, and an open response."""
 
 STARTS_NODE = re.compile(r"'mpreg(_cli)?', 'run'|tools\.node\(")
 USES_CLIENT = re.compile(r"\bmpreg_client\b|\bmpreg\.sync\b|'mpreg_cli', (?!'run')|\.mpreg\(|\['mpreg', 'run'\]")
