@@ -140,7 +140,7 @@ class FindingView(Struct, frozen=True, omit_defaults=True):
     affects: str
     do: str
     kind: str
-    symptoms: tuple[FindingView, ...] = ()
+    symptoms: "tuple[FindingView, ...]" = ()
     cause: str = ""
 
 
