@@ -224,6 +224,8 @@ class Notes:
 
 @pytest.fixture(params=["from __future__ import annotations", ""], ids=["strings", "deferred"])
 def program(request, monkeypatch):
+    if not request.param:
+        pytest.importorskip("msgspec", "0.22", reason="an older struct evaluates its annotations at once")
     monkeypatch.setitem(sys.modules, "program", module := ModuleType("program"))
     exec(request.param + PROGRAM, vars(module))
     return module
