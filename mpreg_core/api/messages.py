@@ -7,9 +7,11 @@ from typing import (
     TYPE_CHECKING,
     Any,
     ClassVar,
+    Generic,
     Protocol,
     TypeAlias,
     TypedDict,
+    TypeVar,
     Unpack,
     cast,
     overload,
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
 else:
     TypeForm = type
     Json = Any  # msgspec decodes no such union; what it decodes from JSON is this by itself
+T = TypeVar("T", default=Any)
+"""For structs. A type parameter would rename their JSON schemas, and their fields would not pickle."""
 ANYTHING: Any = Any
 """The default of a parameter that takes a type."""
 Body: TypeAlias = Json | bytes
@@ -117,7 +121,7 @@ class Response(Struct, frozen=True):
     headers: Mapping[str, str] = NO_HEADERS
 
 
-class Message[T = Any](Struct, frozen=True, dict=True):
+class Message(Struct, Generic[T], frozen=True, dict=True):
     """A published message. `origin` is the node at which it was published.
 
     `receivers` tells the publisher of an at-least-once message for how many it was stored. Each subscriber at the

@@ -2,12 +2,12 @@
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from enum import Enum
-from typing import Any, Literal, Never, Protocol, TypeAlias, cast
+from typing import Any, Generic, Literal, Never, Protocol, TypeAlias, cast
 
 from msgspec import Struct
 
 from mpreg_core.api.messages import ANYTHING as ANYTHING
-from mpreg_core.api.messages import Json, TypeForm, Value
+from mpreg_core.api.messages import Json, T, TypeForm, Value
 from mpreg_core.errors import NoQuorumError
 from mpreg_core.ids import PoolId
 
@@ -37,7 +37,7 @@ DEFAULT_SCOPE: Scope = cast("Scope", DefaultScope.DEFAULT_SCOPE)
 """The scope of a call that names none: the node's `federation.default_scope`. A client uses that of its first hub."""
 
 
-class StateEntry[T = Any](Struct, frozen=True):
+class StateEntry(Struct, Generic[T], frozen=True):  # noqa: UP046
     """A key with its value and metadata.
 
     - `version`: an opaque string that changes with the value. Pass it as `if_version`.
@@ -65,7 +65,7 @@ class StateEntry[T = Any](Struct, frozen=True):
     note: str = ""
 
 
-class StateChange[T = Any](Struct, frozen=True):
+class StateChange(Struct, Generic[T], frozen=True):  # noqa: UP046
     """A replicated key changed. `entry` is the new entry, or None if the key was removed."""
 
     revision: int

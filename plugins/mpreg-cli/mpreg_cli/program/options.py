@@ -15,6 +15,9 @@ from mpreg_cli.program.exits import fail
 if TYPE_CHECKING:
     from typer._click import Context, HelpFormatter, Parameter
 
+ABSENT_LIST = () if typer.__version__.startswith(("0.29.", "0.30.")) else None
+"""What typer has in `ctx.params` for a list that was not given."""
+
 Output = Literal["table", "json"]
 
 OutputOption = Annotated[
@@ -41,7 +44,9 @@ class AsGiven(NamedTuple):
 
     def coerce(self, value: Any, param: Any, ctx: "Context") -> Any:
         """The value as the command takes it. Raises `typer.BadParameter`."""
-        if value is None or param.type_descriptor.annotation is str:
+        if value is None:
+            return ABSENT_LIST if param.multiple or param.nargs == -1 else None
+        if param.type_descriptor.annotation is str:
             return value
         if param.type_descriptor.annotation == list[str]:
             return list(value)

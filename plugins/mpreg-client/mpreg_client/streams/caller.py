@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import nullcontext
 from math import inf
 from traceback import clear_frames
-from typing import Any, Self
+from typing import Any, Generic, Self
 
 import anyio
 from msgspec import Struct
@@ -62,6 +62,8 @@ class Stream[T = Any](AsyncGenerator[T]):
         async with client.stream("numbers", 1_000_000, item=int) as numbers:
             assert await anext(numbers) == 0
     """
+
+    __class_getitem__ = vars(Generic)["__class_getitem__"]  # the inherited one forbids `class A(Generic[T], Stream[T])`
 
     def __init__(self, caller: MessagesApi, chain: MiddlewareChain, call: StreamCall) -> None:
         self._caller, self._chain, self._call = caller, chain, call

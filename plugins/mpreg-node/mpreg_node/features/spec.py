@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from mpreg_node.kernel.migration import StrategyMigration
     from mpreg_node.kernel.state import NodeState
 
+FeatureT = TypeVar("FeatureT", bound=Feature)
 
 FindStrategy: TypeAlias = Callable[[Family, str], Any]
 
@@ -127,7 +128,7 @@ class FeatureAccess:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FeatureSpec[FeatureT: Feature]:
+class FeatureSpec(Generic[FeatureT]):  # noqa: UP046  # `get_type_hints` would miss a type parameter
     """A feature that every node with this distribution has.
 
     - `name`: lower case, digits, `_`, `-`. Programs ask for the feature by it: `node.feature("queues")`.

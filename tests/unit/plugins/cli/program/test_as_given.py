@@ -15,6 +15,7 @@ def values(kind, words):
 
     @app.command(cls=kind)
     def verb(
+        ctx: typer.Context,
         names: Annotated[list[str] | None, typer.Argument()] = None,
         tag: list[str] | None = None,
         port: list[int] | None = None,
@@ -22,7 +23,7 @@ def values(kind, words):
         scope: str = "pool",
         count: int | None = None,
     ):
-        got.extend([names, tag, port, region, scope, count])
+        got.extend([names, tag, port, region, scope, count, ctx.params["tag"]])
 
     assert CliRunner().invoke(app, words).exit_code == 0
     return got
