@@ -149,3 +149,24 @@ def test_a_run_with_the_wrong_code_or_without_its_tests_does_not_count(old_tests
     assert "started no new node" in gaps("old-client", old)
     assert "imported no package" in gaps("new-code", None)
     assert "did not run" in gaps("new-code", new, tests=["f.py::test_other"])
+
+
+def test_a_warning_fails_an_old_test_unless_it_is_ignored_for_the_tests_of_today(old_tests, tmp_path):
+    source = """
+        import gc
+        import warnings
+        from hypothesis import given, seed, strategies
+
+        gc.freeze()  # as the releases' conftest.py does
+
+        @seed(1)
+        @given(strategies.none())
+        def test_property(nothing): ...
+
+        def test_warning(): warnings.warn("a new warning")
+    """
+    (tmp_path / "test_it.py").write_text(dedent(source))
+    tests = ["test_it.py::test_property", "test_it.py::test_warning"]
+    result = old_tests.run(SimpleNamespace(subject=HEAD, tree=tmp_path), "new-code", tests, [], tmp_path)
+    assert [result.cases[name]["outcome"] for name in tests] == ["passed", "failed"]
+    assert "UserWarning: a new warning" in result.cases[tests[1]]["text"]

@@ -29,11 +29,14 @@ KINDS = ("corrected", "reworded", "conflict", "not-promised")
 """Why a test may fail: a wrong result was corrected, a message was reworded, `docs/reference/compatibility.md` names a
 conflict between two releases, or the test asserts something that is not promised."""
 
-WARNINGS = """error
-ignore:.* is deprecated; use :DeprecationWarning
-ignore:Module globals is missing:DeprecationWarning:linecache
-ignore:Implicitly cleaning up <HTTPError:ResourceWarning"""
-"""An old name may warn. So does Python of the code of two tests of 0.4.0: a compiled excerpt, and an open response."""
+WARNINGS = (
+    *tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["pytest"]["ini_options"]["filterwarnings"],
+    "ignore:.* is deprecated; use :DeprecationWarning",
+    "ignore:Module globals is missing:DeprecationWarning:linecache",
+    "ignore:Implicitly cleaning up <HTTPError:ResourceWarning",
+)
+"""The old tests run with today's libraries, so they have today's filters. Beyond those, an old name may warn. So does
+Python of the code of two tests of 0.4.0: a compiled excerpt, and an open response."""
 
 STARTS_NODE = re.compile(r"'mpreg(_cli)?', 'run'|tools\.node\(")
 USES_CLIENT = re.compile(r"\bmpreg_client\b|\bmpreg\.sync\b|'mpreg_cli', (?!'run')|\.mpreg\(|\['mpreg', 'run'\]")
@@ -171,7 +174,7 @@ def run(suite, mode, tests, listed, folder):
     paths = [*SEARCHED, str(runner.source / "tests/support"), str(ROOT / "tests/support")]
     words = [runner.python, "-P", PROBES / "run_tests.py", order, report, *sorted({*map(file_of, tests)})]
     words += ["-o", f"pythonpath={shlex.join(paths)}", "-p", "real_time", "-p", "no:asyncio", "-p", "no:cacheprovider"]
-    words += ["-o", f"filterwarnings={WARNINGS}"]
+    words += ["-o", "filterwarnings=" + "\n".join(WARNINGS)]
     words += ["--basetemp", folder / "t", "--continue-on-collection-errors", "--tb", "short", "-v"]
     env = dict.fromkeys(("COLUMNS", "NO_COLOR", "PYTHONSAFEPATH", "PYTEST_ADDOPTS"))
     env |= {"PATH": f"{runner.python.parent}{os.pathsep}{os.environ['PATH']}", "RETRY_FLAKY": "1", "NEW_HUBS_LOG": hubs}
