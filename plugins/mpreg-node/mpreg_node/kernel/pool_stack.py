@@ -39,7 +39,10 @@ lost counts as a dead voter.
 """
 
 LEAVING_NS = 2 * NS_PER_S
-"""Time for which a member that has left may still send frames: they are in flight, or it still votes."""
+"""Time for which a member that has left may still send frames: they are in flight, or it still votes.
+
+After so long a silence, it gets no `Goodbye`, because its machine may be off.
+"""
 
 ALONE_NS = 2 * NS_PER_S
 AWAY_NS = 7 * NS_PER_S
@@ -54,9 +57,6 @@ ABSENT_NS = 15 * NS_PER_S
 
 RESTART_NS = 300 * NS_PER_S
 """Time for which a hub that was shut down remains one of three voters."""
-
-LEAVING_NS = 2 * NS_PER_S
-"""A voter that has left, and has been silent for this long, gets no `Goodbye`: its machine may be off."""
 
 LINGER_NS = 500 * NS_PER_MS
 """Time for which such a hub still runs. If another one leaves at the same moment, it must vote on their removal."""
