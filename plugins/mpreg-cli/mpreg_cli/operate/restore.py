@@ -44,6 +44,7 @@ def command(
         say(f"mpreg: a quorum or a member was missing at this backup, so it may lack keys; it has {copy.total}")
     with reaching(api, token) as node:
         _check_members(node, copy.pool)
+        _report_origin(node, Path(file))
         with waiting(f"checking {file}"):
             removed = _check_content(node, Path(file), copy.pool)
         for queue, pattern in removed:
@@ -76,6 +77,13 @@ def _check_members(node: NodeHttp, pool: str) -> None:
             f"mpreg: these members are unreachable: {', '.join(away)}. Data newer than the backup will be lost there, "
             "too"
         )
+
+
+def _report_origin(node: NodeHttp, file: Path) -> None:
+    """Report a backup of another federation. It is not refused, because that is how data moves to a new one."""
+    origin = header_of(file).get("federation")
+    if origin and origin != (here := node.get("/api/status")["node"]["federation"]):
+        say(clean(f"mpreg: the backup is of the federation {origin!r}, and this node is in {here!r}"))
 
 
 def _step(node: NodeHttp, pool: str, name: str, **more: Any) -> Any:

@@ -19,12 +19,34 @@ def copy(ask, tmp_path):
     return file
 
 
-@pytest.mark.slow
-def test_a_restore_warns_of_a_copy_that_was_taken_without_a_quorum(ask, copy):
-    *lines, end = copy.read_text().replace('"complete": true', '"complete": false').splitlines(keepends=True)
+def edit(copy, old, new):
+    """Replace a text, with the trailer that fits."""
+    assert old in copy.read_text()
+    *lines, end = copy.read_text().replace(old, new).splitlines(keepends=True)
     digest = sha256("".join(lines).encode()).hexdigest()
     copy.write_text("".join(lines) + json.dumps(json.loads(end) | {"sha256": digest}) + "\n")
+
+
+@pytest.mark.slow
+def test_a_restore_warns_of_a_copy_that_was_taken_without_a_quorum(ask, copy):
+    edit(copy, '"complete": true', '"complete": false')
     assert "so it may lack keys" in ask("restore", str(copy), "--yes").stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("field", "told"),
+    [
+        ('"federation": "mpreg", ', []),
+        ("", []),
+        ('"federation": "test", ', ["mpreg: the backup is of the federation 'test', and this node is in 'mpreg'"]),
+    ],
+    ids=["the same", "an earlier release's backup", "another"],
+)
+def test_a_restore_names_another_federation_before_it_asks(ask, copy, field, told):
+    edit(copy, '"federation": "mpreg", ', field)
+    assert [line for line in ask("restore", str(copy)).stderr.splitlines() if "federation" in line] == told
+    assert ask("restore", str(copy), "--yes").exit_code == 0
 
 
 def test_a_pool_goes_back_to_its_copy(ask, copy):

@@ -91,11 +91,13 @@ class BackupApi:
         memory, jobs = await self._jobs(pool)
         with self._access.step():
             keys = self._backup.copies(pool).parts(pool)
+        me = self._access.node.status().node
         header = {
             "mpreg": "backup",
             "version": FORMAT,
             "pool": pool,
-            "node": self._access.node.status().node.id,
+            "node": me.id,
+            "federation": me.federation,
             "taken": datetime.now(UTC).isoformat(timespec="milliseconds"),
             "complete": is_complete,
         }
