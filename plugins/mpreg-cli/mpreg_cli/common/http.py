@@ -11,6 +11,7 @@ from urllib.parse import quote, urlsplit
 
 import typer
 
+from mpreg_cli.common import interruptible
 from mpreg_cli.program.exits import NO, UNREACHABLE, fail
 from mpreg_cli.program.text import clean
 
@@ -163,6 +164,7 @@ class NodeHttp:
                 opened = self._has_responded = True
                 if (network := response.extensions.get("network_stream")) is not None:
                     keep_alive(network.get_extra_info("socket"), KEEPALIVE_S, SILENT_S)
+                    network.read = interruptible.reader(network.read)
                 on_open()
                 response.request.extensions["timeout"]["read"] = quiet_s  # for the body: the head may take longer
                 with self._reaching(quiet_s):

@@ -10,6 +10,7 @@ from contextlib import closing
 from math import inf
 from typing import TYPE_CHECKING
 
+from mpreg_cli.common import interruptible
 from mpreg_cli.common.http import Answer, NodeHttp, Renewed, Unreachable, reaching
 from mpreg_cli.common.output import Asked, Draw, console, drawn, print_drawn, write
 from mpreg_cli.common.render import clock, stack
@@ -103,7 +104,7 @@ def _readings(
             continue
         patience.heard()
         yield answer
-        time.sleep(every_s)
+        interruptible.sleep(every_s)
 
 
 class ReconnectPolicy:

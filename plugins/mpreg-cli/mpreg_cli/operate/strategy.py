@@ -1,12 +1,12 @@
 """`mpreg strategy`: what the pools of a node run, and another strategy for a pool that serves."""
 
 import signal
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from mpreg_cli.common import interruptible
 from mpreg_cli.common.http import Answer, NodeHttp, reaching
 from mpreg_cli.common.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.common.output import Asked, write
@@ -94,7 +94,7 @@ def _watch(node: NodeHttp, pool: str, shadow: str, shadow_s: float) -> Answer:
         if signal.getsignal(number) == signal.SIG_DFL:
             signal.signal(number, signal.default_int_handler)
     try:
-        time.sleep(shadow_s)
+        interruptible.sleep(shadow_s)
         seen = node.get("/api/strategies/shadow", pool=pool)
     finally:
         is_whole = node.call("DELETE", "/admin/strategies/shadow", pool=pool, shadow=shadow)["ended"]

@@ -4,7 +4,6 @@ import io
 import json
 import signal
 import time
-from types import SimpleNamespace
 
 import pytest
 from rich.console import Console
@@ -75,7 +74,7 @@ def at_once(monkeypatch):
     """
     numbers = (signal.SIGTERM, signal.SIGHUP)
     before = [signal.signal(number, signal.SIG_DFL) for number in numbers]
-    yield lambda act: monkeypatch.setattr("mpreg_cli.operate.strategy.time", SimpleNamespace(sleep=lambda _: act()))
+    yield lambda act: monkeypatch.setattr("mpreg_cli.common.interruptible.sleep", lambda _: act())
     for number, handler in zip(numbers, before, strict=True):
         signal.signal(number, handler)
 
