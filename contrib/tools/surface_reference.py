@@ -194,7 +194,7 @@ def _endpoint(route: AnyRoute) -> str:
         text += f"{heading}:\n\n{''.join(fields)}\n" if fields else ""
     if isinstance(route.response, type) and issubclass(route.response, Struct):
         names = ", ".join(f"`{field.encode_name}`" for field in structs.fields(route.response))
-        text += f"The response has {names}.\n\n"
+        text += f"The response has {names or 'no fields'}.\n\n"
     elif route.stream:
         text += "The response is a stream of server-sent events.\n\n"
     return text
