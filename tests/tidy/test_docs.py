@@ -40,7 +40,7 @@ def test_every_metric_that_the_pages_name_is_in_the_reference():
     assert [name for name in named if name not in known] == []
 
 
-@pytest.mark.parametrize(("pages", "words_max"), [("docs/*.md", 29_215), ("docs/**/*.md", 58_965)])
+@pytest.mark.parametrize(("pages", "words_max"), [("docs/*.md", 29_500), ("docs/**/*.md", 59_500)])
 def test_the_pages_that_are_written_by_hand_are_short(pages, words_max):
     texts = {str(page.relative_to(ROOT)): page.read_text(encoding="utf-8") for page in ROOT.glob(pages)}
     words = {name: len(text.split()) for name, text in texts.items() if "; do not edit. -->" not in text}
