@@ -9,7 +9,8 @@ from unittest.mock import patch
 
 import msgspec
 
-from mpreg_admin_http.routes.backup import ROUTES
+from mpreg_admin_http.routes import backup
+from mpreg_admin_http.routes import node as status
 from mpreg_cli.operate import restore as command
 from swarm.federation import NodeHost
 
@@ -26,7 +27,7 @@ def restore(hub: NodeHost, file: Path) -> str:
     federation, said = hub.federation, io.StringIO()
 
     def call(method: str, path: str, body: Any = None, pool: str = "", **_: Any) -> Any:
-        route = next(each for each in ROUTES if (each.method, each.path) == (method, path))
+        route = next(each for each in (*backup.ROUTES, *status.ROUTES) if (each.method, each.path) == (method, path))
         body = body and msgspec.json.decode(msgspec.json.encode(body), type=route.body)
         given = SimpleNamespace(node=hub.api, body=body, query=SimpleNamespace(pool=pool))
         return msgspec.to_builtins(federation.call(hub, lambda node: route.handler(given)))
