@@ -42,6 +42,8 @@ def command(
         pool = pool or highest(node)
         with waiting(f"backing up {pool}"):
             copy = save(Path(file), _lines(node, pool))
+    if file == "-":
+        say("mpreg: the backup is in a file named `-`, and not on the standard output")
     if not copy.complete:
         why = f"this node is catching up, {pool} has no quorum, or a member did not respond"
         say(f"mpreg: {why}, so the backup may lack commits and keys")

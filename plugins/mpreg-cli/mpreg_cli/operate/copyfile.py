@@ -1,11 +1,15 @@
 """The file of a backup: lines of JSON. A header, then parts with keys and jobs, and the SHA-256 of all lines before."""
 
 import json
+import os
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, NamedTuple
+from tempfile import TemporaryFile
+from typing import IO, Any, NamedTuple
+from zlib import crc32
 
 from mpreg_cli.program.exits import fail
 from mpreg_cli.program.files import write_atomically
@@ -38,43 +42,60 @@ def save(file: Path, lines: Iterable[str]) -> Copy:
 
 def check(file: Path) -> Copy:
     """Verify the checksum. Ends the program at the first line that shows that it is no backup, or damaged."""
-    digest, line, counts = sha256(), b"", Counter[str]()
-    try:
-        with file.open("rb") as lines:
-            first = lines.readline(HEADER_BYTES_MAX)
-            header = _header(file, first) if first else {}
-            digest.update(first)
-            while line := lines.readline(LINE_BYTES_MAX):
-                if line.startswith(b'{"total"'):
-                    line += lines.read(1)  # nothing may follow
-                    break
-                found = _json(line)
-                kind = next(iter(found), "")
-                if not (line.endswith(b"}\n") and isinstance(found.get(kind), list)):
-                    break
-                counts[kind] += len(found[kind])
-                digest.update(line)
-    except OSError as error:
-        fail(f"{file}: cannot read the backup: {error.strerror}")
-    end = _json(line)
-    if not line.endswith(b"}\n") or end.get("sha256") != digest.hexdigest():
-        fail(f"{file}: the backup is corrupt or truncated: SHA-256 mismatch; take another backup")
-    if (counts["keys"], counts["jobs"]) != (end.get("total"), end.get("jobs", 0)):
-        fail(f"{file}: the backup is corrupt: its last line counts other keys or jobs than it has; take another backup")
-    return Copy(**{name: header[name] for name in ("pool", "node", "taken", "complete")}, **end)
+    with open_checked(file) as backup:
+        return backup.copy
 
 
-def header_of(file: Path) -> dict[str, Any]:
-    """The first line of a copy that was checked."""
-    with file.open("rb") as lines:
-        return _json(lines.readline(HEADER_BYTES_MAX))
+@contextmanager
+def open_checked(file: Path) -> Iterator[CheckedBackup]:
+    """Open a backup once, and check it. It may then be replaced or deleted. A pipe is kept in a temporary file."""
+    with ExitStack() as stack:
+        try:
+            source = stack.enter_context(file.open("rb"))
+            kept = source if source.seekable() else stack.enter_context(TemporaryFile())
+            backup = CheckedBackup(file, source, kept)
+        except OSError as error:
+            fail(f"{file}: cannot read the backup: {error.strerror}")
+        yield backup
 
 
-def parts(file: Path, kind: str) -> Iterator[dict[str, Any]]:
-    """The lines of a copy that was checked, with `keys` or `jobs`, in parts that fit into a request."""
-    with file.open("rb") as lines:
-        for line in lines:
-            if line.startswith(f'{{"{kind}"'.encode()):
+class CheckedBackup:
+    """A backup whose checksum holds. `kept` is `source`, or gets the lines that cannot be read from there again."""
+
+    def __init__(self, file: Path, source: IO[bytes], kept: IO[bytes]) -> None:
+        self.file, self._kept = file, kept
+        self._lines: list[tuple[str, int, int, int]] = []  # kind, offset, length, CRC-32
+        first = source.readline(HEADER_BYTES_MAX)
+        self.header = _header(file, first) if first else {}
+        digest, line, counts = sha256(first), b"", Counter[str]()
+        while line := source.readline(LINE_BYTES_MAX):
+            if line.startswith(b'{"total"'):
+                line += source.read(1)  # nothing may follow
+                break
+            found = _json(line)
+            kind = next(iter(found), "")
+            if not (line.endswith(b"}\n") and isinstance(found.get(kind), list)):
+                break
+            counts[kind] += len(found[kind])
+            digest.update(line)
+            if kept is not source:
+                kept.write(line)
+            self._lines.append((kind, kept.tell() - len(line), len(line), crc32(line)))
+        kept.flush()
+        end = _json(line)
+        if not line.endswith(b"}\n") or end.get("sha256") != digest.hexdigest():
+            fail(f"{file}: the backup is corrupt or truncated: SHA-256 mismatch; take another backup")
+        if (counts["keys"], counts["jobs"]) != (end.get("total"), end.get("jobs", 0)):
+            miscount = "its last line counts other keys or jobs than it has"
+            fail(f"{file}: the backup is corrupt: {miscount}; take another backup")
+        self.copy = Copy(**{name: self.header[name] for name in ("pool", "node", "taken", "complete")}, **end)
+
+    def parts(self, kind: str) -> Iterator[dict[str, Any]]:
+        """Yield the `keys` or the `jobs`, in parts that fit into a request. Ends the program if they have changed."""
+        for its_kind, offset, length, checksum in self._lines:
+            if its_kind == kind:
+                if crc32(line := os.pread(self._kept.fileno(), length, offset)) != checksum:
+                    fail(f"{self.file}: the backup was overwritten during the restore; run the command again")
                 yield from _split(json.loads(line), kind)
 
 

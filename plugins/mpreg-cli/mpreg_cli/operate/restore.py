@@ -12,7 +12,7 @@ import typer
 from mpreg_cli.common.confirmation import sure
 from mpreg_cli.common.http import Answer, NodeHttp, Refused, reaching
 from mpreg_cli.common.options import API_URL, ApiOption, TokenOption, YesOption
-from mpreg_cli.operate.copyfile import Copy, check, header_of, parts
+from mpreg_cli.operate.copyfile import CheckedBackup, open_checked
 from mpreg_cli.program.exits import NO, fail, say
 from mpreg_cli.program.progress_bar import waiting
 from mpreg_cli.program.text import clean
@@ -39,19 +39,19 @@ def command(
 
     Example: mpreg restore global.backup
     """
-    copy = check(Path(file))
-    if not copy.complete:
-        say(f"mpreg: a quorum or a member was missing at this backup, so it may lack keys; it has {copy.total}")
-    with reaching(api, token) as node:
+    with open_checked(Path(file)) as backup, reaching(api, token) as node:
+        copy = backup.copy
+        if not copy.complete:
+            say(f"mpreg: a quorum or a member was missing at this backup, so it may lack keys; it has {copy.total}")
         _check_members(node, copy.pool)
-        _report_origin(node, Path(file))
+        _report_origin(node, backup)
         with waiting(f"checking {file}"):
-            removed = _check_content(node, Path(file), copy.pool)
+            removed = _check_content(node, backup)
         for queue, pattern in removed:
             say(clean(f"mpreg: the restore removes the binding of queue {queue} to {pattern}: bind it again later"))
         sure(f"Restore {copy.pool} to the backup of {copy.taken}? All newer data is lost.", yes=yes)
         with waiting(f"restoring {copy.pool}"):
-            _restore(node, Path(file), copy)
+            _restore(node, backup)
             others = _wait(node, copy.pool)
     jobs = f" and {copy.jobs} jobs" if copy.jobs else ""
     say(f"mpreg: {copy.pool} is restored to the backup of {copy.taken}, with {copy.total} keys{jobs}")
@@ -79,9 +79,9 @@ def _check_members(node: NodeHttp, pool: str) -> None:
         )
 
 
-def _report_origin(node: NodeHttp, file: Path) -> None:
+def _report_origin(node: NodeHttp, backup: CheckedBackup) -> None:
     """Report a backup of another federation. It is not refused, because that is how data moves to a new one."""
-    origin = header_of(file).get("federation")
+    origin = backup.header.get("federation")
     if origin and origin != (here := node.get("/api/status")["node"]["federation"]):
         say(clean(f"mpreg: the backup is of the federation {origin!r}, and this node is in {here!r}"))
 
@@ -90,18 +90,19 @@ def _step(node: NodeHttp, pool: str, name: str, **more: Any) -> Any:
     return node.call("POST", "/admin/restore", body={"pool": pool, "step": name, **more}, timeout_s=PUT_S)
 
 
-def _check_content(node: NodeHttp, file: Path, pool: str) -> list[tuple[str, str]]:
+def _check_content(node: NodeHttp, backup: CheckedBackup) -> list[tuple[str, str]]:
     """Have the node check all keys and jobs. Return the queue and the pattern of each binding that the backup lacks.
 
     Raises `Refused` if the node would refuse a key or a job, or lacks the room for all.
     """
+    file, pool = backup.file, backup.copy.pool
     name, needed, left, removed = "check", Counter[str](), dict[str, int](), set[tuple[str, str]]()
     try:
         removed = _other_bindings(_step(node, pool, name))
     except Refused:
         name = "begin"  # a node of an older release checks only the form of a step, and this one changes nothing
     try:
-        for part in chain(parts(file, "keys"), parts(file, "jobs")):
+        for part in chain(backup.parts("keys"), backup.parts("jobs")):
             answer = _step(node, pool, name, **part)
             removed &= _other_bindings(answer)
             for limit, (more, room) in answer.get("needs", {}).items():
@@ -121,16 +122,16 @@ def _other_bindings(answer: Answer) -> set[tuple[str, str]]:
     return {(queue, pattern) for queue, pattern in answer.get("other_bindings", ())}
 
 
-def _restore(node: NodeHttp, file: Path, copy: Copy) -> None:
+def _restore(node: NodeHttp, backup: CheckedBackup) -> None:
     """Run the restore. Keys that have a decision in the pool but none in the backup are written again after `end`."""
-    step = partial(_step, node, copy.pool)
+    step = partial(_step, node, backup.copy.pool)
     epoch = step("begin")["epoch"]
-    missed = [part for part in parts(file, "keys") if step("put", epoch=epoch, **part)["missed"]]
-    described = {name: it for name, it in header_of(file).items() if name in ("taken", "node", "security")}
-    step("end", epoch=epoch, source=described | {"sha256": copy.sha256})
+    missed = [part for part in backup.parts("keys") if step("put", epoch=epoch, **part)["missed"]]
+    described = {name: it for name, it in backup.header.items() if name in ("taken", "node", "security")}
+    step("end", epoch=epoch, source=described | {"sha256": backup.copy.sha256})
     for part in missed:
         step("put", epoch=epoch, **part)
-    for part in parts(file, "jobs"):
+    for part in backup.parts("jobs"):
         step("jobs", **part)
 
 

@@ -1,6 +1,7 @@
 """`mpreg backup`, `restore` and `recover` against a federation; and files that are no copies."""
 
 import json
+import subprocess
 from hashlib import sha256
 
 import httpx2
@@ -55,9 +56,9 @@ def test_a_pool_goes_back_to_its_copy(ask, copy):
     restored = ask("restore", str(copy), "--yes")
     assert (restored.exit_code, restored.stdout) == (0, "")
     assert f"mpreg: {POOL} is restored to the backup of" in restored.stderr
-    assert json.loads(ask("state", "get", "copied", "--scope", "pool").stdout)["value"] == 1
+    assert value_of(ask, "copied") == 1
     assert ask("state", "get", "added", "--scope", "pool").exit_code == 1
-    source = json.loads(ask("state", "get", "mpreg.restored", "--scope", "pool").stdout)["value"]
+    source = value_of(ask, "mpreg.restored")
     assert source["node"] == "hub"
 
 
@@ -74,6 +75,46 @@ def test_a_restore_names_the_bindings_that_it_removes_before_it_asks(ask, api, c
     assert told == ["mpreg: the restore removes the binding of queue billing to newer.#: bind it again later"]
     for pattern in ("kept.#", "newer.#"):
         assert ask("queues", "unbind", "billing", pattern, "--scope", "pool").exit_code == 0
+
+
+def value_of(ask, key):
+    return json.loads(ask("state", "get", key, "--scope", "pool").stdout)["value"]
+
+
+@pytest.mark.slow
+def test_a_backup_is_restored_from_a_pipe(ask, copy):
+    assert ask("state", "put", "copied", "2", "--scope", "pool").exit_code == 0
+    with subprocess.Popen(["cat", copy], stdout=subprocess.PIPE) as cat:
+        assert ask("restore", f"/dev/fd/{cat.stdout.fileno()}", "--yes").exit_code == 0
+    assert value_of(ask, "copied") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("change", "is_restored"),
+    [
+        (lambda copy, newer: newer.rename(copy), True),
+        (lambda copy, newer: copy.unlink(), True),
+        (lambda copy, newer: copy.write_bytes(newer.read_bytes()), False),
+        (lambda copy, newer: copy.write_bytes(b""), False),
+    ],
+    ids=["replaced", "deleted", "overwritten", "truncated"],
+)
+def test_only_what_was_checked_is_restored(ask, tmp_path, monkeypatch, change, is_restored):
+    for name in "abc":
+        assert ask("state", "put", "copied", name, "--scope", "pool").exit_code == 0
+        assert ask("backup", str(tmp_path / name), "--pool", POOL).exit_code == 0
+    monkeypatch.setattr("mpreg_cli.operate.restore.sure", lambda *_, yes: change(tmp_path / "a", tmp_path / "b"))
+    restored = ask("restore", str(tmp_path / "a"))
+    assert (restored.exit_code, value_of(ask, "copied")) == ((0, "a") if is_restored else (1, "c"))
+    assert ("was overwritten during the restore" in restored.stderr) != is_restored
+
+
+@pytest.mark.slow
+def test_a_dash_is_said_to_be_a_file(ask, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert "in a file named `-`" in ask("backup", "-", "--pool", POOL).stderr
+    assert (tmp_path / "-").exists()
 
 
 def extend(copy, **part):
@@ -123,7 +164,7 @@ def test_nothing_changes_if_the_last_line_cannot_be_restored(ask, copy, part, co
     assert refused.exit_code == 1
     assert complaint in refused.stderr
     assert "nothing changed" in refused.stderr
-    assert json.loads(ask("state", "get", "copied", "--scope", "pool").stdout)["value"] == 2
+    assert value_of(ask, "copied") == 2
 
 
 @pytest.mark.slow
@@ -141,7 +182,7 @@ def test_nothing_changes_if_a_member_knows_no_restores(ask, copy, monkeypatch):
     refused = ask("restore", str(copy), "--yes")
     assert refused.exit_code == 1
     assert "old would keep newer data: update mpreg there" in refused.stderr
-    assert json.loads(ask("state", "get", "copied", "--scope", "pool").stdout)["value"] == 2
+    assert value_of(ask, "copied") == 2
 
 
 @pytest.mark.slow
