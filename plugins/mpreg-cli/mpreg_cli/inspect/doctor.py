@@ -52,7 +52,7 @@ def command(
         show(lambda node: node.get("/api/doctor/tolerance", without=without[0]), draw_tolerance, asked)
         return
     answer = show(_fetch, draw, asked)
-    raise SystemExit(NO if any(each["severity"] == "critical" for each in answer["findings"]) else DONE)
+    raise SystemExit(NO if _is_critical(answer) else DONE)
 
 
 def _fetch(node: NodeHttp) -> Answer:
@@ -65,11 +65,17 @@ def _fetch(node: NodeHttp) -> Answer:
 def draw(answer: Answer) -> "RenderableType":
     """The causes, and then the failure tolerance."""
     causes = _causes([each for each in answer["findings"] if "cause" not in each])
-    return stack(causes, draw_tolerance(answer["tolerance"])) if "tolerance" in answer else causes
+    if "tolerance" not in answer:
+        return causes
+    return stack(causes, draw_tolerance(answer["tolerance"], is_critical=_is_critical(answer)))
 
 
-def draw_tolerance(answer: Answer) -> "RenderableType":
-    """The failures that are tolerated, and a line for each loss."""
+def _is_critical(answer: Answer) -> bool:
+    return any(each["severity"] == "critical" for each in answer["findings"])
+
+
+def draw_tolerance(answer: Answer, *, is_critical: bool = False) -> "RenderableType":
+    """The failures that are tolerated, and a line for each loss. The losses leave out what has failed already."""
     from rich.text import Text
 
     counts = ", ".join(f"{count} {domain}{'s' * (count != 1)}" for domain, count in answer["tolerated"].items())
@@ -83,7 +89,7 @@ def draw_tolerance(answer: Answer) -> "RenderableType":
     if answer["unchecked"]:
         hubs = _listed(answer["unchecked"])
         lines.append(f"Not checked: the pools and instances of {hubs} (no response, or an older release).")
-    elif not answer["losses"]:
+    elif not (answer["losses"] or is_critical):
         lines.append("No loss of one node, zone or region costs the rest a quorum, a service or a hub.")
     return Text("\n".join(map(clean, lines)))
 

@@ -463,3 +463,10 @@ def test_a_shortcut_that_equals_the_tree_is_not_compared_with_it():
     shortcuts = [{"share": 0.5, "path": ["us", tree[-1]], "tree": tree} for tree in (["us", "eu"], ["us", "eu", "e1"])]
     answer = {"to": "pay", "path": ["us", "eu"], "alternatives": [], "shortcuts": shortcuts}
     assert "50% us -> eu; 50% us -> e1, instead of us -> eu -> e1" in "".join(drawn(routes.draw(answer)))
+
+
+@pytest.mark.parametrize(("severity", "is_said"), [("warning", True), ("critical", False)])
+def test_doctor_does_not_call_a_federation_with_an_outage_safe(severity, is_said):
+    finding = dict.fromkeys(("what", "where", "affects", "do", "kind"), "x") | {"severity": severity, "since": NOW}
+    answer = {"findings": [finding], "tolerance": {"tolerated": {}, "losses": [], "unchecked": []}}
+    assert ("No loss of one node" in drawn(doctor.draw(answer))) == is_said
