@@ -255,8 +255,8 @@ KINDS: dict[str, Kind] = {
         "Linearizable writes, locks and leader elections block or fail there. If it is critical, most members are "
         "affected.",
         "If the node is catching up, wait: `mpreg status` shows the progress. If the pool uses etcd, fix etcd or the "
-        "network path to it. Otherwise, see `mpreg network-test`. If all voters restarted without a disk, stop them "
-        "all, and start them together.",
+        "network path to it. Otherwise, see `mpreg network-test`. If the voters have lost their disks, run "
+        "`mpreg recover`: it says if another member must do that, or if all must restart.",
         about="pool",
         follows=OUTAGE,
         unseen="on this side, {what}",
