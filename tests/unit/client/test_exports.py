@@ -1,13 +1,16 @@
 """The names of a package load on first use. `tests/tidy/test_exports.py` has the packages themselves."""
 
 import math
+import pickle
+from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
 from typing import Generic, TypeVar, get_type_hints
 
 import msgspec
 import pytest
 
 import mpreg_client
-from mpreg_core import StateChange
+from mpreg_client import sync
+from mpreg_core import Backoff, StateChange
 from mpreg_core.exports import lazy_exports
 from mpreg_node import FeatureSpec
 
@@ -33,5 +36,8 @@ def test_a_program_derives_its_own_generics_as_it_did_with_earlier_releases():
         pass
 
     assert Logged.__parameters__ == (item,)
+    assert issubclass(type("Items", (AsyncIterator, mpreg_client.Stream), {}), AsyncGenerator)
+    assert issubclass(type("Items", (Iterator, sync.Stream), {}), Generator)
+    assert pickle.loads(pickle.dumps(fields := msgspec.structs.fields(Backoff))) == fields  # noqa: S301
     assert "StateEntry__T_" in msgspec.json.schema(StateChange)["$defs"]
     assert "create" in get_type_hints(FeatureSpec.__init__)

@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import nullcontext
 from math import inf
 from traceback import clear_frames
-from typing import Any, Generic, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import anyio
 from msgspec import Struct
@@ -23,10 +23,15 @@ from mpreg_client.wire.call_form import stub_call
 from mpreg_client.wire.outcomes import error_of
 from mpreg_client.wire.payload import decode_payload
 from mpreg_core.api.headers import check_headers
-from mpreg_core.api.messages import MessagesApi, Payload, RequestOptions
+from mpreg_core.api.messages import MessagesApi, Payload, RequestOptions, T
 from mpreg_core.api.state import ANYTHING
 from mpreg_core.errors import InvalidInputError, MpregError, RequestTimeoutError
 from mpreg_core.limits import REQUEST_TIMEOUT_S_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator as _AsyncGenerator
+else:  # `isinstance` goes by the methods, and that base would forbid `class A(AsyncIterator[T], Stream[T])`
+    from typing import Generic as _AsyncGenerator
 
 
 class StreamCall(Struct, frozen=True):
@@ -46,7 +51,7 @@ def check_nothing_sent(value: object) -> None:
         raise InvalidInputError(f"expected None, got {value!r:.80}: a stream carries items only to its caller")
 
 
-class Stream[T = Any](AsyncGenerator[T]):
+class Stream(_AsyncGenerator[T]):  # noqa: UP046
     """The items of a handler with `yield`, from `Federation.stream`: an async generator, and a context manager.
 
     An async handler is cancelled by `aclose`, at the end of an `async with`, or when the stream is no longer
@@ -62,8 +67,6 @@ class Stream[T = Any](AsyncGenerator[T]):
         async with client.stream("numbers", 1_000_000, item=int) as numbers:
             assert await anext(numbers) == 0
     """
-
-    __class_getitem__ = vars(Generic)["__class_getitem__"]  # the inherited one forbids `class A(Generic[T], Stream[T])`
 
     def __init__(self, caller: MessagesApi, chain: MiddlewareChain, call: StreamCall) -> None:
         self._caller, self._chain, self._call = caller, chain, call
@@ -120,7 +123,7 @@ class Stream[T = Any](AsyncGenerator[T]):
         :meta private:
         """
         await self.aclose()
-        return await super().athrow(kind, error, trace)
+        return await AsyncGenerator.athrow(self, kind, error, trace)
 
     def __aiter__(self) -> Self:
         return self

@@ -62,6 +62,11 @@ from mpreg_core.errors import LeaseLostError, UnavailableError
 
 _Outcome: TypeAlias = Payload | Iterator[Payload]
 
+if TYPE_CHECKING:
+    from collections.abc import Generator as _Generator
+else:  # as for the async `Stream`
+    from typing import Generic as _Generator
+
 # Programs of 0.4.0 may import these.
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -576,7 +581,7 @@ class Jobs[T = Any](Each[Any]):
             self._thread.post(self._items.close)
 
 
-class Stream[V](Each[V], Generator[V]):
+class Stream(Each[V], _Generator[V]):  # noqa: UP046
     """A generator of the items of a stream. It is closed by `close`, after a `with`, or when it is dropped."""
 
     _items: AsyncStream[V]
@@ -628,7 +633,7 @@ class Stream[V](Each[V], Generator[V]):
         :meta private:
         """
         self.close()
-        return super().throw(kind, error, trace)
+        return Generator.throw(self, kind, error, trace)
 
     def __del__(self) -> None:
         if self._process == getpid():
