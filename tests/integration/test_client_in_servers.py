@@ -1,6 +1,7 @@
 """The client inside gunicorn, uvicorn and Celery, under gevent, and across forks. The extra `servers` has them."""
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -14,6 +15,7 @@ from time import monotonic, sleep
 import httpx2
 import pytest
 from anyio.from_thread import start_blocking_portal
+from certificates import Files
 
 from mpreg_client import NotFoundError
 from mpreg_client.sync import Client
@@ -46,14 +48,20 @@ class Hub:
         self.connections = lambda: portal.call(lambda: len(node._driver.core.clients))
 
 
-@pytest.fixture
-def hub():
+@contextmanager
+def node_in_thread(**settings):
     ports = {f"{plane}_port": 0 for plane in ("listen", "gossip", "membership", "consensus", "routing")}
     data = {"node": {"id": "hub", "hub_tier": "global"}, "network": {"listen_host": "127.0.0.1", **ports}}
     with start_blocking_portal() as portal, ExitStack() as stack:
-        runner = portal.call(lambda: Node(read_config(data=data, env={})[0], services=False))
+        runner = portal.call(lambda: Node(read_config(data=data | settings, env={})[0], services=False))
         node = stack.enter_context(portal.wrap_async_context_manager(runner))
-        made = Hub(portal, node, runner.endpoints["routing"].port)
+        yield portal, node, runner.endpoints["routing"].port
+
+
+@pytest.fixture
+def hub():
+    with node_in_thread() as started:
+        made = Hub(*started)
         with made.client:
             made.client.state.put("ready", 1, consistency="linearizable", timeout=WITHIN_S)
             yield made
@@ -371,3 +379,46 @@ def test_the_ports_of_an_embedded_node_close_when_it_dies_although_its_child_liv
                 socket.create_connection(("127.0.0.1", port))
         finally:
             os.killpg(parent.pid, signal.SIGKILL)
+
+
+REVOKED = """
+import os, sys
+from gevent import monkey
+
+hub, patched, good, bad = sys.argv[1:]
+if patched == "first":
+    monkey.patch_all()
+from mpreg_client import UnavailableError
+from mpreg_client.sync import Client
+
+def client(crl, **options):
+    os.environ.update(MPREG_HUBS=hub, MPREG_CRL_FILE=crl)
+    return Client(**options)
+
+trusting = client(good, connect_timeout=50)
+if patched != "first":
+    monkey.patch_all()
+assert trusting.request("mpreg.echo", 1, timeout=50).payload == 1
+for _ in range(50):
+    try:
+        client(bad, connect_timeout=1).members()
+    except UnavailableError as error:
+        if "its certificate was revoked" in str(error):
+            break
+    else:
+        sys.exit("the client took a revoked hub")
+else:
+    sys.exit("the client gave no reason")
+"""
+
+
+@needs("gevent")
+@pytest.mark.parametrize("patched", ["first", "after the import"])
+def test_under_gevent_a_client_refuses_only_a_revoked_hub(tmp_path, patched):
+    files = Files(tmp_path / "tls")
+    lists = [shutil.copy(files.revoked(tmp_path, it), tmp_path / it) for it in ("thief", "hub")]
+    cert, key = files.client("bill", "operator")
+    env = os.environ | {"MPREG_CA_FILE": files.ca, "MPREG_CERT_FILE": cert, "MPREG_KEY_FILE": key}
+    with node_in_thread(security=files.security("hub")) as (_, _, port):
+        command = [sys.executable, "-c", REVOKED, f"127.0.0.1:{port}", patched, *lists]
+        subprocess.run(command, env=env, check=True, timeout=2 * WITHIN_S)

@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from importlib.util import find_spec
-from typing import cast
+from typing import Any, cast
 
 from mpreg_client.connection.lineage import stated_lineage
 from mpreg_client.connection.x509 import RevocationList, parse_certificate, parse_revocation_list, read_blocks
@@ -40,8 +40,8 @@ def refuse_revoked(context: ssl.SSLContext, crl_file: str) -> None:
             raise _refusal(REVOKED, "certificate revoked")
 
     class CheckedSocket(ssl.SSLSocket):
-        def do_handshake(self, block: bool = False) -> None:
-            super().do_handshake(block)
+        def do_handshake(self, *args: Any, **options: Any) -> None:
+            super().do_handshake(*args, **options)  # gevent's class has no `block`
             check(self)
 
     class CheckedObject(ssl.SSLObject):
