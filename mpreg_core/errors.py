@@ -185,7 +185,7 @@ class ServiceError(HandlerError):
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         names = set(vars(cls))
-        with suppress(NameError):  # a forward reference; the names are checked again when it is sent
+        with suppress(NameError, ImportError):  # a name without a value; the fields are checked again when it is sent
             names.update(cls.__annotations__)
         for name in sorted(SERVICE_ERROR_ATTRIBUTES & names):
             raise TypeError(f"{cls.__name__}.{name}: each error of mpreg has this attribute; rename the field")

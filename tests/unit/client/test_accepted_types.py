@@ -25,6 +25,7 @@ from mpreg_client import InvalidInputError, Request
 from mpreg_client.interfaces.server import handlers_of
 from mpreg_client.runtime.signatures import check_plain_handler, taking_requests
 from mpreg_client.values.changes import change_as
+from mpreg_client.values.typed import check_type
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.service_errors import details_for, service_error
 
@@ -242,6 +243,38 @@ def test_a_name_for_type_checkers_matters_only_if_a_value_needs_it(program):
         taking_requests(program.unreadable)
     with pytest.raises(InvalidInputError, match=r"expected a type.*Logger.*outside of `if TYPE_CHECKING`"):
         taken({}, program.Needy)
+
+
+LAZY = "lazy from not_installed import Logger, Request"
+LOGBOOK = """
+class Logbook:
+    def note(self, log: Logger) -> None: ...
+"""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python 3.15")
+@pytest.mark.slow
+@pytest.mark.parametrize("future", ["", "from __future__ import annotations"], ids=["deferred", "strings"])
+def test_a_lazy_import_that_fails_matters_only_if_a_value_needs_it(monkeypatch, future):
+    source = re.sub(r"if TYPE_CHECKING:\n.*\n.*", LAZY, PROGRAM).replace("TYPE_CHECKING, ", "")
+    source = source.replace("ClassVar[Logger]", "ClassVar[int]")  # `dataclass` would take it for a field
+    monkeypatch.setitem(sys.modules, "program", program := ModuleType("program"))
+    exec(future + source + LOGBOOK, vars(program))
+    day = program.date(2027, 1, 1)
+    assert (called(program.untyped, 1), called(program.typed, day)) == (1, day)
+    for kind in (program.Plain, program.Packed, program.Row, program.Keyed):
+        assert taken([kind(day=day)], list[kind | None]) == [kind(day=day)]
+    assert service_error(details_for(program.LateError(day)), "", "").day == day
+    assert handlers_of(program.Diary, program.Notes(), "", is_blocking=True)
+    for refused in (
+        lambda: taking_requests(program.unreadable),
+        lambda: check_type(program.Needy),
+        lambda: taken({"day": day, "log": 1}, program.Plain),
+        lambda: handlers_of(program.Logbook, program.Notes(), "", is_blocking=True),
+    ):
+        with pytest.raises(InvalidInputError, match="No module named 'not_installed'") as error:
+            refused()
+        assert "TYPE_CHECKING" not in str(error.value)
 
 
 def test_a_name_may_be_defined_between_serve_and_the_first_call(program):

@@ -11,7 +11,15 @@ from typing import Any, get_args, get_origin, get_type_hints
 import msgspec
 
 from mpreg_client.runtime.signatures import is_streaming
-from mpreg_client.values.annotations import SCALARS, alternatives, bindings_of, by_type, class_of, substituted
+from mpreg_client.values.annotations import (
+    SCALARS,
+    alternatives,
+    bindings_of,
+    by_type,
+    class_of,
+    remedy_for,
+    substituted,
+)
 from mpreg_client.values.changes import change_as
 from mpreg_client.values.models import is_field_info
 from mpreg_client.values.typed import check_type
@@ -19,6 +27,7 @@ from mpreg_client.wire.arguments import check_texts
 from mpreg_client.wire.call_form import CallForm, bits, checksum
 from mpreg_core.api.messages import Request, Response
 from mpreg_core.errors import InvalidInputError
+from mpreg_core.signatures import NOT_DEFINED
 
 _STREAMS = (abc.AsyncIterator, abc.AsyncIterable, abc.AsyncGenerator, abc.Iterator, abc.Generator)
 _WORD_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
@@ -34,8 +43,8 @@ class Method:
         self.where = function.__qualname__.rpartition("<locals>.")[2]
         try:
             hints = get_type_hints(function, include_extras=True)
-        except (NameError, AttributeError, TypeError) as error:
-            message = f"expected types that can be read now: {error}; import them outside of `if TYPE_CHECKING`"
+        except (*NOT_DEFINED, AttributeError, TypeError) as error:
+            message = f"expected types that can be read now: {error}; {remedy_for(error)}"
             raise InvalidInputError(message, where=self.where) from None
         kinds = {name: substituted(it, bindings) for name, it in hints.items()}
         parameters = list(inspect.signature(function).parameters.values())[1:]

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from mpreg_client.values.annotations import NOT_EVALUATED, evaluated, is_union, name_of, text_of
+from mpreg_client.values.annotations import NOT_EVALUATED, evaluated, is_union, name_of, remedy_for, text_of
 from mpreg_client.values.decoding import read
 from mpreg_client.values.marks import marks_of
 from mpreg_client.values.models import is_field_info
@@ -131,6 +131,6 @@ def taken_by(handler: Any) -> Any:
         if "Request" in text_of(kind) and (not typing.get_args(kind) or is_union(kind)):
             return Request
         message = f"expected a type that can be read now, got {text_of(kind)!r} for {parameters[0].name}: {error}"
-        raise InvalidInputError(f"{message}; import it outside of `if TYPE_CHECKING`") from None
+        raise InvalidInputError(f"{message}; {remedy_for(error)}") from None
     is_annotated = isinstance(kind, str) and typing.get_origin(found) is typing.Annotated
     return found.__origin__ if is_annotated and found.__origin__ in (Request, Any) else found

@@ -15,11 +15,11 @@ from typing import Annotated, Any, Literal, NamedTuple, TypeVar, Union, get_args
 
 import msgspec
 
-from mpreg_core.signatures import annotations_of
+from mpreg_core.signatures import NOT_DEFINED, annotations_of
 
 TYPES_CACHED = 4_096
 SCALARS = frozenset({str, int, float, bool, NoneType})
-NOT_EVALUATED = (NameError, AttributeError, TypeError, SyntaxError)
+NOT_EVALUATED = (*NOT_DEFINED, AttributeError, TypeError, SyntaxError)
 _QUALIFIERS = ("Final", "Required", "NotRequired", "ReadOnly")
 _CONTAINER_MODULES = ("builtins", "collections", "collections.abc")
 
@@ -183,6 +183,11 @@ def evaluated(annotation: Any, owner: Any) -> Any:
     if isinstance(owner, type):  # only a class may have a `ClassVar` or a `Final`
         return get_type_hints(type("Owner", (), body), dict(vars(owner)), scope_of(owner), include_extras=True)["it"]
     return get_type_hints(SimpleNamespace(**body), scope_of(owner), include_extras=True)["it"]
+
+
+def remedy_for(error: Exception) -> str:
+    """Return what to do about an annotation that cannot be evaluated."""
+    return "install what it imports" if isinstance(error, ImportError) else "import it outside of `if TYPE_CHECKING`"
 
 
 @by_class

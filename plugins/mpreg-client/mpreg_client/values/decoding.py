@@ -31,6 +31,7 @@ from mpreg_client.values.annotations import (
     name_of,
     parts_of,
     reachable,
+    remedy_for,
     resolved,
     scope_of,
 )
@@ -55,6 +56,7 @@ from mpreg_client.values.standard import standard_hooks
 from mpreg_client.values.user_code import runs_code
 from mpreg_client.values.validated_records import validate_record
 from mpreg_core.errors import in_words
+from mpreg_core.signatures import NOT_DEFINED
 
 REASON_CHARACTERS_MAX = 300
 """Bounds the reason of each member of a union. Nested unions would double the text at each level."""
@@ -66,7 +68,7 @@ class _UnreadableTypeError(Exception):
     """JSON cannot be read as this type. msgspec would take a `TypeError` for a fault of the payload."""
 
 
-_NOT_CONVERTED = (ValueError, TypeError, NameError, _UnreadableTypeError)
+_NOT_CONVERTED = (ValueError, TypeError, *NOT_DEFINED, _UnreadableTypeError)
 
 
 class _StandIn(type):
@@ -156,9 +158,20 @@ def _decode_other(kind: Any, data: Any) -> Any:
 
 def _unknown(kind: Any) -> str:
     if isinstance(kind, Undefined):
+        if error := _import_error(kind):
+            return f"a name in {kind.__name__!r} is not defined for {kind.owner.__name__}: {error}; {remedy_for(error)}"
         remedy = "define it at the top level of its module, outside of `if TYPE_CHECKING`"
         return f"a name in {kind.__name__!r} is not defined for {kind.owner.__name__}; {remedy}"
     return f"mpreg cannot decode JSON as {kind}; declare another type, or call `register_type` first"
+
+
+def _import_error(kind: Undefined) -> ImportError | None:
+    """Return the error of a lazy import in an annotation, if that is why it cannot be evaluated."""
+    try:
+        evaluated(kind.annotation, kind.owner)
+    except NOT_EVALUATED as error:
+        return error if isinstance(error, ImportError) else None
+    return None
 
 
 def check_readable(kind: Any) -> None:
@@ -176,7 +189,7 @@ def check_readable(kind: Any) -> None:
                     it.model_rebuild()
             elif _is_unknown(it):
                 raise TypeError(_unknown(it))
-    except (NameError, RecursionError) as error:
+    except (*NOT_DEFINED, RecursionError) as error:
         raise TypeError(in_words(error)) from None
 
 
@@ -184,7 +197,7 @@ def _is_unknown(kind: Any) -> bool:
     if isinstance(kind, Undefined):
         with suppress(*NOT_EVALUATED):
             return _is_unknown(evaluated(kind.annotation, kind.owner))
-        return not _may_define_more(kind.owner)
+        return not _may_define_more(kind.owner) or _import_error(kind) is not None
     is_known = kind is object or is_model(kind) or hooks_of(kind) or standard_hooks(kind) or _needs_stand_in(kind)
     return is_custom(kind) and not (is_known or (parts_of(kind) and not is_container(kind)))
 
@@ -256,9 +269,9 @@ def _needs_stand_in(kind: Any) -> bool:
 
 def _rules_of(kind: Any) -> Any:
     """Return pydantic's adapter for a type, or else for its metadata. Without one, msgspec checks the type alone."""
-    with suppress(TypeError, NameError):
+    with suppress(TypeError, *NOT_DEFINED):
         return adapter_of(kind)
-    with suppress(TypeError, NameError):
+    with suppress(TypeError, *NOT_DEFINED):
         return adapter_of(Annotated[Any, *get_args(kind)[1:]]) if get_origin(kind) is Annotated else None
     return None
 
