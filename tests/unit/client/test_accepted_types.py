@@ -13,13 +13,13 @@ from fractions import Fraction
 from pathlib import Path
 from random import Random
 from types import ModuleType
-from typing import Annotated, Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Generic, Literal, NotRequired, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic as p
 import pytest
-from typing_extensions import TypeAliasType  # noqa: UP035  # libraries still use this one
+from typing_extensions import TypeAliasType, TypedDict  # noqa: UP035  # libraries still use these
 
 from mpreg_client import InvalidInputError, Request
 from mpreg_client.interfaces.server import handlers_of
@@ -285,3 +285,44 @@ def test_a_name_may_be_defined_between_serve_and_the_first_call(program):
     taking_requests(handler)
     program.Logger = Decimal
     assert called(handler, {"log": "1"}) == 1
+
+
+class Counts(TypedDict, extra_items=int):
+    name: str
+
+
+class MoreCounts(Counts):
+    unit: NotRequired[str]
+
+
+class Bag(TypedDict, Generic[T], extra_items=T):
+    pass
+
+
+class Folder(TypedDict, extra_items="Folder"):
+    size: Any
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Counts, {"name": "a", "b": 2}),
+        (list[MoreCounts | None], [{"name": "a", "unit": "kg", "b": 2}]),
+        (Bag[Decimal], {"a": Decimal(1)}),
+        (Bag[Path], {"a": Path("/srv")}),
+        (Folder, {"size": 1, "a": {"size": 2, "b": {"size": 3}}}),
+    ],
+)
+def test_a_typed_dict_keeps_its_extra_items(kind, value):
+    assert taken(value, kind) == value
+    assert change_as(value, kind, "it") == ""
+
+
+def test_an_extra_item_must_have_the_declared_type():
+    with pytest.raises(InvalidInputError, match="Expected `int`, got `str`"):
+        taken({"name": "a", "b": "two"}, Counts)
+
+
+@pytest.mark.parametrize("options", [{}, {"closed": False}, {"closed": True}, {"extra_items": typing.Never}])
+def test_a_typed_dict_without_extra_items_ignores_unknown_keys(options):
+    assert taken({"a": 1, "b": 2}, TypedDict("Plain", {"a": int}, **options)) == {"a": 1}

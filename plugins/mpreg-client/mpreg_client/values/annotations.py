@@ -257,13 +257,28 @@ def _declared(cls: Any) -> list[Field] | None:
     return [Field(name, name, Any, is_required) for name, is_required in required.items()]
 
 
+@by_type
+def extra_items_of(kind: Any) -> Any:
+    """Return the type of a TypedDict's undeclared items (PEP 728), or None if it may have none, or does not say."""
+    if not hasattr(get_origin(kind) or kind, "__extra_items__"):
+        return None
+    for cls, bindings in bindings_of(kind).items():  # a subclass does not inherit the attributes
+        if getattr(cls, "__closed__", None) is not None:
+            break
+        if hasattr(cls, "__extra_items__") and not repr(cls.__extra_items__).endswith("NoExtraItems"):
+            extra = substituted(_hint(cls.__extra_items__, cls), bindings)
+            return None if resolved(extra) in (typing.Never, typing.NoReturn) else extra
+    return None
+
+
 def parts_of(kind: Any) -> list[Any]:
     """Return the types directly inside a resolved one."""
     if get_origin(kind) is Annotated:
         return [get_args(kind)[0]]
     if is_union(kind) or is_container(kind):
         return [it for it in get_args(kind) if it is not ...]
-    return [it.kind for it in fields_of(kind) or ()]
+    extra = extra_items_of(kind)
+    return [it.kind for it in fields_of(kind) or ()] + ([] if extra is None else [extra])
 
 
 def reachable(kind: Any, parts: Callable[[Any], list[Any]] = parts_of) -> Iterator[Any]:

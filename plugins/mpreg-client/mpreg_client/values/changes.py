@@ -35,6 +35,7 @@ from mpreg_client.values.annotations import (
     by_class,
     by_type,
     class_of,
+    extra_items_of,
     fields_of,
     has_tags_of,
     is_union,
@@ -489,7 +490,11 @@ def _by_fields(kind: Any, reader: _Reader) -> _Check | None:
                 for it in fields
                 if _has_invalid_default(it) and not may_rewrite(cls, it)
             ]
-    elif issubclass(cls, dict) and is_untyped(kind) and not (reader.model or hasattr(cls, "__pydantic_config__")):
+    elif (
+        issubclass(cls, dict)
+        and is_untyped(kind)
+        and not (reader.model or hasattr(cls, "__pydantic_config__") or extra_items_of(kind))
+    ):
         keys = {it.key for it in sent_fields(kind)}
         checks.append(lambda values: "" if keys.issuperset(chain.from_iterable(values)) else _OTHER_KEYS)
     return _first_of(checks)

@@ -22,6 +22,7 @@ from mpreg_client.values.annotations import (
     by_type,
     class_of,
     evaluated,
+    extra_items_of,
     fields_of,
     has_tags_of,
     hints_of,
@@ -210,7 +211,8 @@ def _may_define_more(cls: type) -> bool:
 def _check_distinct(members: tuple[Any, ...]) -> None:
     def shape(kind: Any) -> object:
         tag = getattr(getattr(class_of(kind), "__struct_config__", None), "tag", None)
-        return tag, {it.key: (it.kind, it.info and it.info.metadata) for it in fields_of(kind) or ()}
+        fields = {it.key: (it.kind, it.info and it.info.metadata) for it in fields_of(kind) or ()}
+        return tag, fields, extra_items_of(kind)
 
     for first, second in combinations([it for it in members if fields_of(it) is not None], 2):
         if shape(first) == shape(second):
@@ -262,6 +264,8 @@ def _needs_stand_in(kind: Any) -> bool:
     if is_model(kind):
         return False
     if _is_validated(kind) or (has_schema(class_of(kind)) and is_custom(kind) and _rules_of(kind) is not None):
+        return True
+    if extra_items_of(kind) is not None:  # msgspec would drop them
         return True
     hints = hints_of(class_of(kind)).values() if fields_of(kind) is not None else ()
     return any(isinstance(each, Undefined) for it in hints for each in (it, *get_args(it)))
@@ -413,6 +417,10 @@ def _read_record(kind: Any, mirror: Callable[[], Any], data: Any) -> Any:
     given = {
         it.name: value for it, value in zip(fields_of(kind) or (), values, strict=True) if value is not msgspec.UNSET
     }
+    if (extra := extra_items_of(kind)) is not None:
+        keys = {it.key for it in fields_of(kind) or ()}
+        others = {key: it for key, it in data.items() if key not in keys}
+        given |= _convert(others, dict.__class_getitem__((str, resolved(extra))))
     declared = [*getattr(cls, "__dataclass_fields__", {}).values(), *getattr(cls, "__attrs_attrs__", ())]
     later = {it.name: given.pop(it.name) for it in declared if not it.init and it.name in given}
     record = cls(**given)
