@@ -13,7 +13,7 @@ from fractions import Fraction
 from pathlib import Path
 from random import Random
 from types import ModuleType
-from typing import Annotated, Any, Generic, Literal, NotRequired, TypeVar
+from typing import Annotated, Any, Generic, Literal, NotRequired, ReadOnly, TypeVar
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -326,3 +326,22 @@ def test_an_extra_item_must_have_the_declared_type():
 @pytest.mark.parametrize("options", [{}, {"closed": False}, {"closed": True}, {"extra_items": typing.Never}])
 def test_a_typed_dict_without_extra_items_ignores_unknown_keys(options):
     assert taken({"a": 1, "b": 2}, TypedDict("Plain", {"a": int}, **options)) == {"a": 1}
+
+
+class Fixed(TypedDict):
+    count: ReadOnly[int]
+    size: NotRequired[Annotated[ReadOnly[int], msgspec.Meta(gt=0)]]
+    price: "ReadOnly[NotRequired[Decimal]]"
+
+
+class Sized(TypedDict):
+    size: NotRequired[Annotated[ReadOnly[int], msgspec.Meta(gt=0)]]
+
+
+def test_a_read_only_item_is_read_as_any_other():
+    for value in ({"count": 1}, {"count": 1, "size": 2, "price": Decimal(3)}):
+        assert taken([value], list[Fixed | None]) == [value]
+    assert taken({"size": 1}, Sized) == {"size": 1}
+    for value in ({}, {"count": "one"}, {"count": 1, "size": 0}):
+        with pytest.raises(InvalidInputError, match="takes a value of type Fixed"):
+            taken(value, Fixed)

@@ -87,6 +87,14 @@ def resolved(kind: Any) -> Any:
     return NoneType if kind is None else kind
 
 
+def qualifiers_of(hint: Any) -> set[str]:
+    """Return the names of the qualifiers around the type of a field. They nest in any order, also with `Annotated`."""
+    if (origin := get_origin(hint)) is Annotated:
+        return qualifiers_of(get_args(hint)[0])
+    name = "" if isinstance(origin, type) else getattr(origin, "_name", "")
+    return {name, *qualifiers_of(get_args(hint)[0])} if name in _QUALIFIERS else set()
+
+
 def is_alias(kind: Any) -> bool:
     """True for what a `type` statement or `TypeAliasType` makes."""
     return type(get_origin(kind) or kind).__name__ == "TypeAliasType"
@@ -222,8 +230,8 @@ def fields_of(kind: Any) -> tuple[Field, ...] | None:
     def typed(it: Field) -> Field:
         owner = owners.get(it.name, cls)
         hint = hints.get(it.name, Any) if it.info is None else it.kind
-        qualifier = getattr(get_origin(hint), "_name", None)  # a TypedDict does not see it in a string
-        is_required = qualifier == "Required" or (it.is_required and qualifier != "NotRequired")
+        qualifiers = qualifiers_of(hint)  # a TypedDict does not see them in a string
+        is_required = "Required" in qualifiers or (it.is_required and "NotRequired" not in qualifiers)
         return it._replace(kind=substituted(hint, bindings.get(owner, {})), is_required=is_required)
 
     return tuple(map(typed, declared))

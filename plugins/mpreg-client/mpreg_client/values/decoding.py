@@ -31,6 +31,7 @@ from mpreg_client.values.annotations import (
     is_union,
     name_of,
     parts_of,
+    qualifiers_of,
     reachable,
     remedy_for,
     resolved,
@@ -242,7 +243,9 @@ def is_native(kind: Any) -> bool:
 def _is_rewritten(kind: Any) -> bool:
     inside = list(reachable(kind, _parts_for_msgspec))
     written = [kind, *(each for it in inside for each in _parts_for_msgspec(it))]
-    return any(map(_needs_stand_in, inside)) or any(is_alias(it) and _is_refused(it) for it in written)
+    return any(map(_needs_stand_in, inside)) or any(
+        "ReadOnly" in qualifiers_of(it) or (is_alias(it) and _is_refused(it)) for it in written
+    )
 
 
 def _is_refused(kind: Any) -> bool:
