@@ -25,7 +25,7 @@ from mpreg_client import InvalidInputError, Request
 from mpreg_client.interfaces.server import handlers_of
 from mpreg_client.runtime.signatures import check_plain_handler, taking_requests
 from mpreg_client.values.changes import change_as
-from mpreg_client.values.typed import check_type
+from mpreg_client.values.typed import check_job, check_type
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.service_errors import details_for, service_error
 
@@ -345,3 +345,55 @@ def test_a_read_only_item_is_read_as_any_other():
     for value in ({}, {"count": "one"}, {"count": 1, "size": 0}):
         with pytest.raises(InvalidInputError, match="takes a value of type Fixed"):
             taken(value, Fixed)
+
+
+type Json = bool | int | float | str | list[Json] | dict[str, Json] | None
+type Branches = dict[str, Branches]
+type Nested[Leaf] = Leaf | list[Nested[Leaf]]
+type Rows = list[tuple[Checked, Rows]]
+type Nodes = list[Node | Nodes]
+type Endless = int | Endless
+
+Document = make_dataclass("Document", [("body", Json), ("tree", Branches | None, None)])
+
+
+class Checked(msgspec.Struct):
+    count: int
+
+    def __post_init__(self):
+        assert self.count > 0
+
+
+class Node(p.BaseModel):
+    children: Nodes
+
+    def model_post_init(self, context):
+        if len(self.children) > 2:
+            raise ValueError("too many")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "value", "wrong"),
+    [
+        (Json, {"a": [1, 1.0, True, None, {"b": "c"}]}, None),
+        (Branches, {"a": {"b": {}}}, {"a": {"b": 1}}),
+        (Nested[Decimal], [Decimal(1), [[Decimal(2)]]], [[{}]]),
+        (Rows, [(Checked(1), [(Checked(2), [])])], [({"count": 1}, [1])]),
+        (Node, Node(children=[[Node(children=[])]]), {"children": [1]}),
+        (list[Document] | None, [Document([1, {"a": 2}], {"a": {}})], [{"body": 1, "tree": {"a": 1}}]),
+    ],
+    ids=["union", "container", "generic", "with code", "in a model", "in a record"],
+)
+def test_an_alias_may_contain_itself(kind, value, wrong):
+    assert repr(taken(value, kind)) == repr(value)
+    assert change_as(value, kind, "it") == ""
+    check_job(value, decode_payload(encoded := encode_payload(value)), kind, "jobs", encoded)
+    if wrong is not None:
+        with pytest.raises(InvalidInputError, match="takes a value of type"):
+            taken(wrong, kind)
+
+
+def test_an_alias_that_is_its_own_member_is_refused():
+    with pytest.raises(InvalidInputError, match="got Endless: it contains itself without end; refer to it only inside"):
+        check_type(Endless)

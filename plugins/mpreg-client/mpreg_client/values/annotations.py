@@ -300,6 +300,18 @@ def reachable(kind: Any, parts: Callable[[Any], list[Any]] = parts_of) -> Iterat
             stack += parts(it)
 
 
+@by_type
+def is_recursive(kind: Any) -> bool:
+    """True for an alias that contains itself, with no record in between."""
+
+    def arguments(it: Any) -> list[Any]:
+        return parts_of(it) if fields_of(it) is None else []
+
+    return is_alias(kind) and resolved(kind) in [
+        resolved(each) for it in reachable(kind, arguments) for each in arguments(it)
+    ]
+
+
 def has_tags_of(data: Any, kind: Any) -> bool:
     """False if a JSON object contradicts a `Literal` field of a record."""
     return not isinstance(data, dict) or all(key not in data or data[key] in tags for key, tags in _tags(kind))

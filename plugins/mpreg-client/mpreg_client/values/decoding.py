@@ -28,6 +28,7 @@ from mpreg_client.values.annotations import (
     hints_of,
     is_alias,
     is_container,
+    is_recursive,
     is_union,
     name_of,
     parts_of,
@@ -191,8 +192,10 @@ def check_readable(kind: Any) -> None:
                     it.model_rebuild()
             elif _is_unknown(it):
                 raise TypeError(_unknown(it))
-    except (*NOT_DEFINED, RecursionError) as error:
+    except NOT_DEFINED as error:
         raise TypeError(in_words(error)) from None
+    except RecursionError:
+        raise TypeError("it contains itself without end; refer to it only inside a list, a dict or a class") from None
 
 
 def _is_unknown(kind: Any) -> bool:
@@ -249,6 +252,9 @@ def _is_rewritten(kind: Any) -> bool:
 
 
 def _is_refused(kind: Any) -> bool:
+    inside = reachable(kind, lambda it: [] if is_model(it) else parts_of(it))
+    if is_recursive(kind) or any(is_recursive(each) for it in inside if not is_model(it) for each in parts_of(it)):
+        return True  # msgspec would overflow the stack
     try:
         msgspec.msgpack.Decoder(kind)  # as `convert`, it takes any type as a key
     except NOT_EVALUATED:
@@ -290,6 +296,8 @@ def _is_validated(kind: Any) -> bool:
 @by_type
 def _for_msgspec(kind: Any) -> Any:
     """Return a type in which each part that msgspec cannot validate has a stand-in."""
+    if _is_endless(kind):
+        return _StandIn(name_of(kind), (), {"read": staticmethod(partial(_convert, kind=resolved(kind)))})
     if not (_is_rewritten(kind) and _is_rewritten(kind := resolved(kind))):
         return kind
     if is_container(kind) and not _needs_stand_in(kind):
@@ -297,6 +305,11 @@ def _for_msgspec(kind: Any) -> Any:
     if get_origin(kind) is Annotated and not _needs_stand_in(kind):
         return Annotated[_for_msgspec(get_args(kind)[0]), *get_args(kind)[1:]]
     return _StandIn(name_of(kind), (), {"read": staticmethod(_reader_of(kind))})
+
+
+def _is_endless(kind: Any) -> bool:
+    """True if rewriting an alias would come back to it. The members of a union are rewritten only when read."""
+    return is_recursive(kind) and not is_union(resolved(kind))
 
 
 def _reader_of(kind: Any) -> Callable[[Any], Any]:
@@ -386,6 +399,8 @@ def without_code(kind: Any) -> Any:
     """Return a type that checks JSON as far as the given one does without running code of the program."""
     if not any(map(runs_code, reachable(kind))):
         return kind
+    if _is_endless(kind):
+        return Any
     origin, arguments = get_origin(kind := resolved(kind)), get_args(kind)
     if origin is Annotated:
         return Any if any(map(takes_any_input, arguments[1:])) else without_code(arguments[0])

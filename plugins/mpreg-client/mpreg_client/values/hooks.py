@@ -73,5 +73,5 @@ def is_custom(kind: Any) -> bool:
 
     try:
         return isinstance(inspect.type_info(kind), inspect.CustomType)
-    except NOT_EVALUATED:  # about something inside it
+    except (*NOT_EVALUATED, RecursionError):  # about something inside it, such as an alias that contains itself
         return False

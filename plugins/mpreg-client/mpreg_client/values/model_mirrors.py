@@ -11,6 +11,7 @@ from mpreg_client.values.annotations import (
     class_of,
     fields_of,
     is_container,
+    is_recursive,
     is_union,
     reachable,
     resolved,
@@ -23,9 +24,11 @@ _SETTINGS = ("allow_inf_nan", "arbitrary_types", "coerce_", "regex_", "str_", "s
 
 
 def mirror_of(kind: Any, outer: tuple[Any, ...] = ()) -> Any:
-    """Return a type for pydantic with `Any` wherever code of the program may decide, or a record contains itself."""
+    """Return a type for pydantic with `Any` wherever code of the program may decide, or a type contains itself."""
     if not any(map(runs_code, reachable(kind))):
         return kind
+    if is_recursive(kind):
+        return Any
     origin, arguments = get_origin(kind := resolved(kind)), get_args(kind)
     if origin is Annotated:
         if any(map(transforms, arguments[1:])):
