@@ -1,10 +1,13 @@
 """The client without `await`: from several threads, after a fork, and at the end of the program."""
 
+import copy
 import inspect
+import pickle
 import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 
 import anyio
@@ -291,3 +294,22 @@ def test_both_clients_are_found_below_the_package():
     program = "import mpreg; print(mpreg.sync.Client.__module__, mpreg.Client.__module__)"
     said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
     assert said == "mpreg_client.sync mpreg_client.client\n"
+
+
+@contextmanager
+def stamped(operation):
+    operation.headers["stamp"] = "blue"
+    yield
+
+
+async def test_a_pickled_client_has_the_same_options_and_middleware_and_a_connection_of_its_own(address):
+    def work():
+        with Client(address, name="plain") as client:
+            client.add_middleware(stamped)
+            assert copy.copy(client)._thread is client._thread
+            pickled = pickle.dumps(client)
+        with Client(address) as server, pickle.loads(pickled) as other:  # noqa: S301
+            server.serve("who", lambda request: [request.client, request.headers["stamp"]])
+            assert other.request("who", 1).payload == ["plain", "blue"]
+
+    await in_thread(work)

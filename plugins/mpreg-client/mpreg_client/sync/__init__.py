@@ -129,6 +129,12 @@ def _as[**P](
     return wraps(method)
 
 
+def _make_client(hubs: Sequence[str], options: Mapping[str, Any], middleware: MiddlewareChain) -> AsyncClient:
+    client = AsyncClient(*hubs, **options)
+    client._middleware = middleware
+    return client
+
+
 class Client(_Blocking):
     """The blocking client, for scripts, Django and Celery. It takes the same arguments as `mpreg_client.Client`.
 
@@ -144,14 +150,8 @@ class Client(_Blocking):
     @_as(AsyncClient.__init__)  # type: ignore[arg-type]  # mypy dislikes `self` beside unknown options
     def __init__(self, *hubs: str, **options: Any) -> None:
         AsyncClient(*hubs, **options)  # whatever is wrong is told now
-        self._middleware = middleware = MiddlewareChain()
-
-        def make() -> AsyncClient:
-            client = AsyncClient(*hubs, **options)
-            client._middleware = middleware
-            return client
-
-        super().__init__(ClientThread(make))
+        self._middleware = MiddlewareChain()
+        super().__init__(ClientThread(partial(_make_client, hubs, options, self._middleware)))
 
     def __enter__(self) -> Client:
         self._thread.start()

@@ -44,6 +44,13 @@ class ClientThread:
         self.forget()
         _all.add(self)
 
+    def __getstate__(self) -> Callable[[], Client]:
+        """Pickle only what the child of a fork keeps."""
+        return self._make
+
+    def __setstate__(self, make: Callable[[], Client]) -> None:
+        ClientThread.__init__(self, make)
+
     def forget(self) -> None:
         """The process has no thread for this client."""
         self._portal = None
