@@ -124,7 +124,7 @@ class Method:
 
 def _is_stream(cls: Any) -> bool:
     """True for an abstract iterator, and for a generator such as the `Stream` of either client."""
-    return cls in _STREAMS or any(it in (abc.AsyncGenerator, abc.Generator) for it in getattr(cls, "__bases__", ()))
+    return cls in _STREAMS or (isinstance(cls, type) and issubclass(cls, abc.AsyncGenerator | abc.Generator))
 
 
 def services_of(interface: Any, name: str) -> dict[str, str]:
