@@ -24,7 +24,10 @@ def operator(tmp_path):
         yield Operator(tmp_path, Random(1), {}, commands)
 
 
-def test_a_join_that_is_killed_ever_later_is_repeated_with_its_token(tmp_path, operator):
+@pytest.mark.parametrize("is_prepared", [False, True])
+def test_a_join_that_is_killed_ever_later_is_repeated_with_its_token(tmp_path, operator, is_prepared):
+    if is_prepared:
+        (tmp_path / "hosts/new").mkdir(parents=True)
     operator.init()
     operator.deploy("us-global")
     try:

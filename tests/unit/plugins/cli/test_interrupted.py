@@ -33,6 +33,7 @@ def whole_files(folder):
         ((CA, CERT), "tls cert renew a/a.pem --dir ca"),
         ((CA, CERT), "tls cert revoke --node a --dir ca"),
         ((), "init hosts.yaml"),
+        ((Path("federation/ca"), Path("federation/us-global")), "init hosts.yaml"),
     ],
 )
 def test_a_killed_command_can_be_repeated(cli, tmp_path, monkeypatch, before, words):
@@ -40,7 +41,10 @@ def test_a_killed_command_can_be_repeated(cli, tmp_path, monkeypatch, before, wo
     monkeypatch.chdir(start)
     Path("hosts.yaml").write_text(HOSTS)
     for earlier in before:
-        assert cli(*earlier.split()).exit_code == 0
+        if isinstance(earlier, Path):
+            earlier.mkdir(parents=True)
+        else:
+            assert cli(*earlier.split()).exit_code == 0
     subprocess.run([sys.executable, killed.__file__, start, *words.split()], check=True, capture_output=True)
     assert cli(*words.split()).exit_code == 0
     expected, folders = whole_files(start), sorted(tmp_path.glob("run-*"))

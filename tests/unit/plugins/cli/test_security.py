@@ -1,14 +1,18 @@
 """What `mpreg security`, `invite` and `join` refuse before they ask a node, and the operator's file of secrets."""
 
+import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
+from mpreg_cli.operate.join.pinned_hub import PinnedHub
 from mpreg_cli.operate.security.keys import new_key
 from mpreg_cli.operate.security.secrets_file import read_secrets, save_secret
 from mpreg_node import load_config
 
 PIN = "sha256:" + "0" * 64
+JOIN = ("join", "https://hub.invalid", "--token", "a", "--root", PIN)
 
 
 @pytest.fixture(autouse=True)
@@ -50,10 +54,40 @@ def test_roles_that_cannot_mean_what_was_written_are_not_sent(cli, text, error):
     assert (refused.exit_code, error in refused.stderr) == (78, True), refused.stderr
 
 
-def test_a_join_into_a_mount_point_is_refused_before_its_token_is_spent(cli, monkeypatch):
+@pytest.fixture
+def join(cli, monkeypatch):
+    """`join(out)` runs `mpreg join` at a hub that admits anybody."""
+    config = {"node": {"id": "new"}, "network": {}}
+    admitted = SimpleNamespace(config=config, host="10.0.0.1", dns_allow=(), files={}, record={})
+    monkeypatch.setattr(PinnedHub, "join", lambda *_: admitted)
+    return lambda out: cli(*JOIN, "--out", out)
+
+
+@pytest.mark.parametrize("left", [(), ("lost+found",)])
+def test_a_join_fills_an_empty_directory_and_writes_nothing_beside_it(join, tmp_path, monkeypatch, left):
+    for name in ("", *left):
+        Path("volume", name).mkdir()
     monkeypatch.setattr("os.path.ismount", lambda path: Path(path).name == "volume")
-    refused = cli("join", "https://hub.invalid", "--token", "a", "--root", PIN, "--out", "volume")
-    assert (refused.exit_code, "is a mount point" in refused.stderr) == (1, True), refused.stderr
+    monkeypatch.chdir("volume")
+    os.utime(tmp_path, (1, 1))
+    joined = join(".")
+    assert joined.exit_code == 0, joined.stderr
+    assert {it.name for it in Path().iterdir()} == {"data", "node.key", "node.yaml", *left}
+    assert (tmp_path.stat().st_mtime, Path().stat().st_mode & 0o777) == (1, 0o700)
+
+
+def test_a_join_puts_no_secrets_into_the_directory_of_another_user(join, monkeypatch):
+    (out := Path("theirs")).mkdir()
+    before = out.stat()
+    monkeypatch.setattr("os.geteuid", lambda: before.st_uid + 1)
+    assert (join("theirs").exit_code, os.path.samestat(before, out.stat())) == (0, False)
+
+
+def test_a_join_replaces_an_empty_directory_that_it_may_not_write(join, monkeypatch):
+    (out := Path("locked")).mkdir(0o555)
+    before = out.stat()
+    monkeypatch.setattr("os.access", lambda path, mode: not mode & os.W_OK)  # also for root
+    assert (join("locked").exit_code, os.path.samestat(before, out.stat())) == (0, False)
 
 
 def test_a_rotation_creates_a_private_file_and_later_keeps_its_comments():

@@ -5,21 +5,17 @@
 
 The CA and the global hubs also have `issuer.pem`, the intermediate CA. `mpreg join` writes one machine's directory.
 
-Each directory appears whole or not at all, so an interrupted run can be repeated. Functions raise `OSError` and
-`ConfigError`.
+`new_directory` writes each, so an interrupted run can be repeated. Functions raise `OSError` and `ConfigError`.
 """
 
-import glob
-import shutil
-import tempfile
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import yaml
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from mpreg_cli.operate.init.directory import new_directory
 from mpreg_cli.operate.init.layout import DATA, Machine, beside_config, on_host
 from mpreg_cli.operate.security.ca_defaults import CA, CA_CERT, CA_DAYS, CERT_DAYS, CONFIG, ISSUER, SECRETS
 from mpreg_cli.operate.security.issuance import ensure_issuer, issue_files, write_authority
@@ -27,7 +23,7 @@ from mpreg_cli.operate.security.keys import new_key
 from mpreg_cli.operate.security.revocation import REVOKED
 from mpreg_cli.operate.security.secrets_file import COMMENT
 from mpreg_core import ConfigError, node_uri
-from mpreg_core.durable_files import ANYBODY, OWNER_ONLY, creating, make_folder, rename
+from mpreg_core.durable_files import ANYBODY, OWNER_ONLY, creating
 from mpreg_core.ids import ZONE
 from mpreg_node.config.endpoints import canonical_host
 from mpreg_node.config.load import read_config
@@ -108,20 +104,6 @@ def _write_node(directory: Path, host: str, config: Mapping[str, Any], files: Ma
         with creating(directory / name, OWNER_ONLY if name in (KEY, ISSUER) else ANYBODY) as file:
             file.write(content)
     _write_secret(directory / CONFIG, f"The node on {host}. This file has secrets.", config)
-
-
-@contextmanager
-def new_directory(path: Path) -> Iterator[Path]:
-    """Yield an owner-only directory, and then rename it to `path`. That fails if `path` has any contents."""
-    make_folder(path.parent, 0o700)
-    for left in path.parent.glob(f".{glob.escape(path.name)}.{'?' * 8}.part"):  # a killed run has left secrets there
-        shutil.rmtree(left, ignore_errors=True)
-    part = Path(tempfile.mkdtemp(".part", f".{path.name}.", path.parent))
-    try:
-        yield part
-        rename(part, path)
-    finally:
-        shutil.rmtree(part, ignore_errors=True)
 
 
 def _write_secret(file: Path, comment: str, data: Mapping[str, object]) -> None:

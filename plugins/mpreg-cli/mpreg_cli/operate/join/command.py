@@ -39,7 +39,8 @@ def command(
     """
     from cryptography.hazmat.primitives.asymmetric import ec
 
-    from mpreg_cli.operate.init.output import new_directory, write_joined
+    from mpreg_cli.operate.init.directory import SCRATCH, finish, is_filled_in_place, is_unused, new_directory
+    from mpreg_cli.operate.init.output import write_joined
     from mpreg_cli.operate.join.pinned_hub import PinnedHub
     from mpreg_core import StorageError, is_id
 
@@ -50,14 +51,15 @@ def command(
     hub, key = PinnedHub(url, root), ec.generate_private_key(ec.SECP256R1())
     directory = out.resolve()
     attempt = directory.parent / f".{directory.name}.join"
+    if is_filled_in_place(directory) and not os.path.exists(attempt):
+        attempt = directory / f"{SCRATCH}join"
     is_repeated = os.path.exists(attempt)
     try:
+        finish(directory)
         if is_repeated and (directory / CONFIG).exists():  # the earlier run was killed at its very end
             done = "This host has joined"
-        elif out.exists() and any(out.iterdir()):
+        elif not is_unused(directory):
             fail(f"expected a new or empty directory, but {out} has files: move it away, or choose another --out")
-        elif os.path.ismount(directory):  # nothing can be renamed to it
-            fail(f"expected a directory that can be replaced, but {out} is a mount point: choose an --out below it")
         else:
             with new_directory(directory) as part:
                 admitted = hub.join(token, key.public_key(), host, _idempotency_key(attempt))

@@ -1,0 +1,79 @@
+"""Writes a directory so that an interrupted command can be repeated. Functions raise `OSError`.
+
+The files are written to a temporary directory. If the target does not exist, one rename makes it appear whole.
+
+An empty target must stay the same directory: it may be a shell's working directory, a mount point, or the user's own
+in a parent that only root may write. So the temporary directory is inside it. Its rename to `WHOLE` commits the
+write. Then its entries move up, and `finish` completes that after a crash.
+"""
+
+import errno
+import glob
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from mpreg_cli.operate.security.ca_defaults import CONFIG
+from mpreg_core.durable_files import make_folder, rename
+
+SCRATCH = ".mpreg."
+"""The prefix of temporary names inside a target."""
+
+WHOLE = f"{SCRATCH}whole"
+
+
+def is_unused(path: Path) -> bool:
+    """True if a directory is missing, or has only what a killed run or `mkfs` has left."""
+    return not path.exists() or all(it.name.startswith(SCRATCH) or it.name == "lost+found" for it in path.iterdir())
+
+
+def is_filled_in_place(path: Path) -> bool:
+    """True if `new_directory` keeps this directory. It replaces another user's, who could swap the files in it."""
+    if not os.path.isdir(path):
+        return False
+    is_own = path.stat().st_uid == os.geteuid() and os.access(path, os.R_OK | os.W_OK | os.X_OK)
+    return is_own or os.path.ismount(path)
+
+
+@contextmanager
+def new_directory(path: Path) -> Iterator[Path]:
+    """Yield an owner-only directory, whose contents then become those of `path`. That fails if `path` has any."""
+    make_folder(path.parent, 0o700)
+    beside, inside = (path.parent, f".{path.name}."), (path, SCRATCH)
+    for folder, prefix in (beside, inside):
+        for left in folder.glob(f"{glob.escape(prefix)}{'?' * 8}.part"):  # a killed run has left secrets there
+            shutil.rmtree(left, ignore_errors=True)
+    folder, prefix = inside if is_filled_in_place(path) else beside
+    part = Path(tempfile.mkdtemp(".part", prefix, folder))
+    try:
+        yield part
+        if folder == path:
+            _commit(part, path)
+            finish(path)
+        else:
+            rename(part, path)
+    finally:
+        shutil.rmtree(part, ignore_errors=True)
+
+
+def finish(path: Path) -> None:
+    """Move up the entries of a committed write, if there is one. The configuration is last: no node starts before."""
+    whole = path / WHOLE
+    if whole.is_dir(follow_symlinks=False):
+        for entry in sorted(whole.iterdir(), key=lambda it: it.name == CONFIG):
+            rename(entry, path / entry.name)
+        whole.rmdir()
+
+
+def _commit(part: Path, path: Path) -> None:
+    """Close `path` to other users as far as that is permitted, and commit the write."""
+    if not is_unused(path):
+        raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY), str(path))
+    for folder, _, _ in part.walk():
+        folder.chmod(0o700)  # in case `path` stays open
+    with suppress(OSError):
+        path.chmod(0o700)
+    rename(part, path / WHOLE)
