@@ -8,8 +8,8 @@ from mpreg_client.connection.revocation import CRL_EXPIRED, CRL_INVALID, NO_CRL,
 from mpreg_client.connection.x509 import Certificate, parse_certificate, read_blocks
 from mpreg_core.sockets import reason_of
 
-EXPIRED = 10
-"""A code of OpenSSL's X509_verify_cert(3)."""
+NOT_YET_VALID, EXPIRED = 9, 10
+"""Codes of OpenSSL's X509_verify_cert(3)."""
 
 CHECK_CLOCKS = "check the clocks of both machines"
 RENEW_OWN = "renew the client's certificate (MPREG_CERT_FILE), as with `mpreg tls cert renew`"
@@ -29,7 +29,7 @@ _BY_CODE = {
         (NO_CRL, CRL_INVALID, CRL_EXPIRED), "put the current list of the node's CA into MPREG_CRL_FILE or crl_file"
     ),
     **dict.fromkeys((62, 64), _OTHER_HOST),
-    9: CHECK_CLOCKS,
+    NOT_YET_VALID: CHECK_CLOCKS,
     EXPIRED: "renew the node's certificate, as with `mpreg tls cert renew`; "
     "if it is valid, check its CA's and this clock",
     REVOKED: "use another node, and give this one a new certificate and key",

@@ -1,6 +1,7 @@
 """What `mpreg security`, `invite` and `join` refuse before they ask a node, and the operator's file of secrets."""
 
 import os
+import ssl
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -88,6 +89,18 @@ def test_a_join_replaces_an_empty_directory_that_it_may_not_write(join, monkeypa
     before = out.stat()
     monkeypatch.setattr("os.access", lambda path, mode: not mode & os.W_OK)  # also for root
     assert (join("locked").exit_code, os.path.samestat(before, out.stat())) == (0, False)
+
+
+@pytest.mark.parametrize(("code", "remedy"), [(9, "check the clocks"), (20, "intermediate CAs"), (0, "open that port")])
+def test_a_join_that_cannot_connect_gives_the_remedy_for_the_cause(cli, monkeypatch, code, remedy):
+    def connect(connection):
+        error = ssl.SSLCertVerificationError(1, "refused") if code else ConnectionRefusedError()
+        error.verify_code, error.verify_message, error.reason = code, "refused", "CERTIFICATE_VERIFY_FAILED"
+        raise error
+
+    monkeypatch.setattr("http.client.HTTPSConnection.connect", connect)
+    refused = cli(*JOIN)
+    assert (refused.exit_code, remedy in refused.stderr) == (3, True), refused.stderr
 
 
 def test_a_rotation_creates_a_private_file_and_later_keeps_its_comments():

@@ -21,6 +21,7 @@ from mpreg_cli.common.http import ANSWER_S, EVENT_BYTES_MAX, Answer, error_text
 from mpreg_cli.common.options import TIMEOUT_S_MAX
 from mpreg_cli.program.exits import UNREACHABLE, fail
 from mpreg_cli.program.text import clean
+from mpreg_client.connection.remedies import EXPIRED, NOT_YET_VALID, remedy_of
 from mpreg_client.connection.tls import context_of
 from mpreg_core import ForbiddenError
 from mpreg_core.api.identity import identify
@@ -90,7 +91,14 @@ class PinnedHub:
                 connection.connect()
                 yield connection
         except (OSError, HTTPException, ForbiddenError) as error:
-            remedy = "open that port, or run `mpreg invite` at another global hub"
-            fail(clean(f"cannot reach {self._url}: {reason_of(error)}; {remedy}"), UNREACHABLE)
+            fail(clean(f"cannot reach {self._url}: {reason_of(error)}; {_remedy(error)}"), UNREACHABLE)
         except ValueError, LookupError, TypeError, AttributeError:
             fail(f"{self._url}: expected the response of an mpreg hub, got something else", UNREACHABLE)
+
+
+def _remedy(error: Exception) -> str:
+    if not isinstance(error, ssl.SSLError):
+        return "open that port, or run `mpreg invite` at another global hub"
+    if getattr(error, "verify_code", None) in (NOT_YET_VALID, EXPIRED):  # other remedies name what `join` does not read
+        return remedy_of(error)
+    return "check that the URL is the hub's own HTTPS API, and that its security.cert_file has the intermediate CAs"
