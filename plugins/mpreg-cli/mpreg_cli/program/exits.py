@@ -3,7 +3,7 @@
 import errno
 import os
 import sys
-from typing import NoReturn
+from typing import NoReturn, TextIO
 
 DONE, NO, USAGE, UNREACHABLE, REFUSED = 0, 1, 2, 3, 78
 """Done; the answer is no; wrong usage; the node could not be reached; `run` refuses to begin."""
@@ -19,9 +19,14 @@ def say(text: str) -> None:
 
 
 def discard_stderr() -> None:
-    """The reader or the terminal has gone. Later output needs a valid descriptor, or Python exits with 120."""
+    """The reader or the terminal has gone."""
+    discard(sys.stderr)
+
+
+def discard(stream: TextIO) -> None:
+    """Send a stream to the null device. Its later output needs a valid descriptor, or Python exits with 120."""
     with open(os.devnull, "wb") as null:
-        os.dup2(null.fileno(), sys.stderr.fileno())
+        os.dup2(null.fileno(), stream.fileno())
 
 
 def fail(text: str, code: int = NO) -> NoReturn:

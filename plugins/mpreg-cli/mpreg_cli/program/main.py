@@ -2,9 +2,7 @@
 
 import gc
 import os
-import sys
 from importlib import import_module
-from io import TextIOWrapper
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -12,6 +10,7 @@ import typer
 from mpreg_cli.program.exits import USAGE, fail
 from mpreg_cli.program.groups import Group
 from mpreg_cli.program.lazy_command import LazyCommand
+from mpreg_cli.program.streams import standard_streams
 from mpreg_core import CommandSpec, ConfigError
 
 if TYPE_CHECKING:
@@ -81,12 +80,10 @@ def main(
 def run() -> None:
     """The entry point `mpreg`."""
     gc.set_threshold(GARBAGE_MIN)
-    for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, TextIOWrapper):
-            stream.reconfigure(errors="backslashreplace")  # a terminal that lacks a character is no reason to fail
-    if "MPREG_COMPAT" in os.environ:
-        try:
-            import_module("mpreg_client.compat.switches")  # a wrong name would otherwise look like a broken plugin
-        except ConfigError as error:
-            fail(str(error), USAGE)
-    app()
+    with standard_streams():
+        if "MPREG_COMPAT" in os.environ:
+            try:
+                import_module("mpreg_client.compat.switches")  # a wrong name would otherwise look like a broken plugin
+            except ConfigError as error:
+                fail(str(error), USAGE)
+        app()

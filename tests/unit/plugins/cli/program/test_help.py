@@ -22,7 +22,7 @@ from mpreg_core.contracts import members, router
 PAGE = Path(__file__).resolve().parents[5] / "docs" / "reference" / "cli.md"
 HEAVY = ("rich", "httpx2", "msgspec", "anyio", "yaml", "mpreg_node.config", "mpreg_node.plugins.")
 BRINGERS = ("mpreg_cli.", "mpreg_testkit.", "mpreg.demo.")
-PROGRAM = ("exits", "groups", "known", "lazy_command", "main", "options", "plugin_commands")
+PROGRAM = ("exits", "groups", "known", "lazy_command", "main", "options", "plugin_commands", "streams")
 LIGHT = {"mpreg_core.hookspecs", *(f"{package}plugin" for package in BRINGERS)}  # these bring the commands
 LIGHT |= {"mpreg_cli.program", *(f"mpreg_cli.program.{name}" for name in PROGRAM)}
 NAMES = reference.names()
