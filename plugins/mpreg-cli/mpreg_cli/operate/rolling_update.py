@@ -1,9 +1,11 @@
 """`mpreg rolling-update`: nodes are updated one after the other, while the others carry on."""
 
 import os
+import signal
 import subprocess
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Annotated, NoReturn
 
 import typer
@@ -115,6 +117,23 @@ def _give_up(file: str, update: Update, progress: Progress, node: str, error: Ex
     fail("\n".join(lines), UNREACHABLE if isinstance(error, Unreachable) else NO)
 
 
+@contextmanager
+def _last_words(text: str) -> Iterator[None]:
+    """Say something before SIGTERM or SIGHUP ends the process."""
+
+    def end(number: int, frame: object) -> None:
+        say(f"mpreg: {text}")
+        signal.signal(number, signal.SIG_DFL)
+        signal.raise_signal(number)
+
+    with ExitStack() as handlers:
+        with suppress(ValueError):  # this is not the main thread
+            for number in (signal.SIGTERM, signal.SIGHUP):
+                if signal.getsignal(number) is signal.SIG_DFL:
+                    handlers.callback(signal.signal, number, signal.signal(number, end))
+        yield
+
+
 class NodeUpdate:
     """The update of one node."""
 
@@ -137,9 +156,10 @@ class NodeUpdate:
             self._drain()
         self._tell(self._update.command.strip())
         env = {**os.environ, "NODE": self._name, "MPREG_API": self._node.url}
-        code = subprocess.run(
-            self._update.command, shell=True, env=env, check=False, stdin=subprocess.DEVNULL
-        ).returncode
+        with _last_words(f"{self._name}: the update has stopped, but its command may go on; resume after it has ended"):
+            code = subprocess.run(
+                self._update.command, shell=True, env=env, check=False, stdin=subprocess.DEVNULL
+            ).returncode
         if code:
             raise ProblemError(f"the command exited with {code}")
         after = self._wait_healthy(before.pools if before else {}, before, must_be_well=True)

@@ -1,6 +1,7 @@
 """A rolling update stops at the first problem, and the same command goes on from there."""
 
 import json
+import os
 import re
 import signal
 import subprocess
@@ -194,6 +195,18 @@ def test_an_update_that_was_killed_goes_on_with_the_node_at_which_it_was(cli, no
     done = cli("rolling-update", nodes.file())
     assert done.exit_code == 0, done.stderr
     assert nodes.order() == ["a", "b", "c"]
+
+
+@pytest.mark.slow
+def test_a_terminated_update_says_that_its_command_goes_on(nodes):
+    os.mkfifo("gate")
+    command = [sys.executable, "-m", "mpreg_cli", "rolling-update", nodes.file("cat gate")]
+    with Path("said").open("w") as said:
+        update = subprocess.Popen(command, stderr=said)
+    with update, Path("gate").open("w"):
+        update.terminate()
+        assert update.wait() == -signal.SIGTERM
+    assert "a: the update has stopped, but its command may go on" in Path("said").read_text()
 
 
 @pytest.mark.slow
