@@ -2,6 +2,7 @@
 
 import json
 import logging
+from secrets import token_hex
 
 import pytest
 from free_ports import free_ports
@@ -11,7 +12,7 @@ from real_nodes import until
 from mpreg_core import InvalidInputError
 from mpreg_node import ConfigProblems, Node, load_config
 from mpreg_node.api.reload import FIXED
-from mpreg_node.config.model import SECTIONS, NodeConfig, Peer
+from mpreg_node.config.model import SECTIONS, AuthenticationSection, NodeConfig, Peer
 
 pytestmark = pytest.mark.anyio
 
@@ -69,6 +70,30 @@ async def test_what_can_change_takes_effect_and_the_answer_names_the_rest(node):
         file.sections = {}
         assert (await g.reload()).waiting == {}
         assert not any(each.waits for each in g.settings())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tier", ["regional", "local", "cluster"])
+async def test_another_tier_waits_with_all_that_the_running_pools_cannot_change(node, tier):
+    file = File(node, "g", "global", "us")
+    async with file.runner as g:
+        file.sections = {
+            "node": {"hub_tier": tier},
+            "consensus": {"options": {"threshold": 0.9, "retry_interval": 0.05}},
+            "gossip": {"options": {"fanout": 7}},
+        }
+        done = await g.reload()
+        assert ("gossip.fanout" in done.changed, {*done.waiting}) == (True, {"node.hub_tier", "consensus.threshold"})
+
+
+@pytest.mark.slow
+async def test_a_reload_that_ends_authentication_warns(node, caplog):
+    file = File(node, "g", "global", "us")
+    async with file.runner as g:
+        for settings in (AuthenticationSection(method="jwt", secret_key=token_hex(32)), None):
+            file.sections = {"security": {"authentication": settings}}
+            await g.reload()
+            assert ("callers need no token" in caplog.text) == (settings is None)
 
 
 @pytest.mark.slow

@@ -162,8 +162,11 @@ async def _main(
 
                 async def reload() -> None:
                     reloading()
-                    with suppress(MpregError):  # the node has logged it
-                        await runner.reload()
+                    try:
+                        with suppress(MpregError):  # the node has logged it
+                            await runner.reload()
+                    except Exception:  # as after `mpreg reload`, the node goes on
+                        log.exception("configuration reload failed", extra={"event": "ReloadRefused"})
                     await runner.wait_restarted()
                     notify("READY=1")
 

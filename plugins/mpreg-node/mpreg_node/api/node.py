@@ -34,7 +34,7 @@ from mpreg_node.api.shutdown import finish, leave
 from mpreg_node.assembly import assemble
 from mpreg_node.config.checks import check
 from mpreg_node.config.model import NodeConfig
-from mpreg_node.config.problems import ConfigProblems, dotted
+from mpreg_node.config.problems import ConfigProblems, Path, dotted
 from mpreg_node.config.values import differing, keeping
 from mpreg_node.features.spec import FeatureSpec
 from mpreg_node.plan import Plan, is_traced, plan_of
@@ -260,13 +260,13 @@ class Node:
         """The new plan without what needs a restart; and the keys that do, with the reason."""
         assert self.driver is not None, "the node does not run"
         config = read()
-        after = self._planned(config)
-        reasons = waiting(self.driver, self._plan, after, owns_log=True)
-        if reasons:
-            config = keeping(self._config, config, reasons)
-            if problems := check(config):
+        after = written = self._planned(config)
+        reasons: dict[Path, str] = {}
+        while (found := waiting(self.driver, self._plan, after, owns_log=True)).keys() - reasons.keys():
+            reasons |= found  # with its old tier, the node has other pools, so further keys may have to wait
+            if problems := check(kept := keeping(self._config, config, reasons)):
                 raise ConfigProblems(problems)
-            after = replace(self._planned(config), at_next_start=after)
+            after = replace(self._planned(kept), at_next_start=written)
         return after, {dotted(path): reason for path, reason in reasons.items()}
 
     def _apply(self, after: Plan, waits: Mapping[str, str]) -> None:
@@ -282,6 +282,9 @@ class Node:
         for warning in after.warnings:
             if warning not in before.warnings:
                 logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
+        if before.config.security.authentication and not config.security.authentication:
+            text = "security.authentication is gone, so callers need no token; if the file was cut short, reload again"
+            logger.warning(text, extra={"event": "ConfigDoubted"})
         if config.node.drain_timeout != before.config.node.drain_timeout:
             self.grace_s = config.node.drain_timeout
         if config.logging != before.config.logging:

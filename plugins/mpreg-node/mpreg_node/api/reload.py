@@ -54,7 +54,7 @@ _TO_TRANSPORT = frozenset((section, key) for section, key, family, _ in HANDED_O
 def waiting(driver: Driver, before: Plan, after: Plan, *, owns_log: bool) -> dict[Path, str]:
     """Return the changed keys that need a restart, each with the reason. Changes nothing.
 
-    `owns_log`: the node configures the log of the process.
+    `owns_log`: the node configures the log of the process. If `after` has another tier, only shared pools are compared.
     """
     reasons = {path: _why_fixed(driver, before, after, path) for path in differing(before.config, after.config)}
     if not owns_log:
@@ -81,7 +81,7 @@ def _why_fixed(driver: Driver, before: Plan, after: Plan, path: Path) -> str:
         pools = [
             (pool[family], after.resolved.pools[tier][family])
             for tier, pool in before.resolved.pools.items()
-            if (tier, family) not in swapped
+            if tier in after.resolved.pools and (tier, family) not in swapped
         ]
         if family == "consensus":
             return PROMISED if any(old != new for old, new in pools) else ""

@@ -72,6 +72,19 @@ def test_a_node_reads_its_configuration_again(file, cli):
             process.kill()
 
 
+def test_a_node_outlives_an_internal_error_of_a_reload(file):
+    broken = "import mpreg_node, runpy; mpreg_node.Node.reload = None; runpy.run_module('mpreg_cli', None, '__main__')"
+    with subprocess.Popen([sys.executable, "-c", broken, *command(file)[3:]], stderr=subprocess.PIPE) as process:
+        try:
+            next(line for line in process.stderr if b"listens" in line)
+            process.send_signal(signal.SIGHUP)
+            assert any(b"configuration reload failed" in line for line in process.stderr)
+            process.terminate()
+            assert process.wait(30) == 0
+        finally:
+            process.kill()
+
+
 def test_systemd_hears_that_a_node_runs_lives_reloads_and_stops(file, tmp_path):
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
