@@ -95,7 +95,7 @@ class CheckedBackup:
         for its_kind, offset, length, checksum in self._lines:
             if its_kind == kind:
                 if crc32(line := os.pread(self._kept.fileno(), length, offset)) != checksum:
-                    fail(f"{self.file}: the backup was overwritten during the restore; run the command again")
+                    fail(f"{self.file}: the backup was overwritten during the restore; check its content")
                 yield from _split(json.loads(line), kind)
 
 

@@ -51,7 +51,11 @@ def command(
             say(clean(f"mpreg: the restore removes the binding of queue {queue} to {pattern}: bind it again later"))
         sure(f"Restore {copy.pool} to the backup of {copy.taken}? All newer data is lost.", yes=yes)
         with waiting(f"restoring {copy.pool}"):
-            _restore(node, backup)
+            try:
+                _restore(node, backup)
+            except BaseException:
+                say(f"mpreg: {copy.pool} may now have only part of the backup: run the same command again")
+                raise
             others = _wait(node, copy.pool)
     jobs = f" and {copy.jobs} jobs" if copy.jobs else ""
     say(f"mpreg: {copy.pool} is restored to the backup of {copy.taken}, with {copy.total} keys{jobs}")

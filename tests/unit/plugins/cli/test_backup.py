@@ -108,6 +108,7 @@ def test_only_what_was_checked_is_restored(ask, tmp_path, monkeypatch, change, i
     restored = ask("restore", str(tmp_path / "a"))
     assert (restored.exit_code, value_of(ask, "copied")) == ((0, "a") if is_restored else (1, "c"))
     assert ("was overwritten during the restore" in restored.stderr) != is_restored
+    assert ("may now have only part of the backup" in restored.stderr) != is_restored
 
 
 @pytest.mark.slow
