@@ -111,6 +111,14 @@ def test_all_certificates_of_an_owner_are_revoked_also_those_that_were_replaced(
 
 
 @pytest.mark.slow
+def test_a_revocation_says_if_the_earlier_ones_are_missing(cli, folder):
+    created(cli, folder, "--node", "a")
+    assert "was missing" not in cli("tls", "cert", "revoke", "--node", "a", "--dir", str(folder)).stderr
+    (folder / "revoked.pem").unlink()
+    assert "was missing" in cli("tls", "cert", "revoke", "--node", "a", "--dir", str(folder)).stderr
+
+
+@pytest.mark.slow
 def test_revocations_at_the_same_time_all_count(cli, folder):
     authority, now = load_authority(folder / "ca.pem", folder / "ca.key"), datetime.now(UTC)
     names = [created(cli, folder, "--node", f"n{number}")[0].stem for number in range(16)]

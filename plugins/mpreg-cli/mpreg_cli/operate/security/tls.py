@@ -176,10 +176,14 @@ def revoke_certs(
     authority = signing_authority(directory, 0)
     federation = authority.federation
     owner = node_uri(federation, node) if node else client_uri(federation, str(client), "").rstrip("/")
+    had_list = (directory / REVOKED).exists()
     try:
         number = revoke(authority, directory, owner, datetime.now(UTC))
     except (ConfigError, OSError) as error:
         fail(str(error))
+    if not had_list:
+        remedy = "if a node has a list with earlier revocations, copy that one here, and run the command again"
+        say(f"mpreg: {directory / REVOKED} was missing, so the new list has only this revocation; {remedy}")
     say(f"revoked {number} certificate{'s' if number > 1 else ''} of {owner}; copy this file to every node:")
     print(directory / REVOKED)
     if node and (directory / ISSUER).exists():
