@@ -68,7 +68,7 @@ def command(
         fail(f"{file}: expected the nodes, as ID: URL, and the command that updates one")
     if "\u00a0" in update.command.lstrip().partition(" ")[0]:
         fail(f"{file}: command: expected spaces between its words, got a no-break space (U+00A0); type it again")
-    with Progress(file) as progress:
+    with Progress(file, update.command) as progress:
         _report_resumption(update, progress)
         left = [name for name in update.nodes if not progress.is_done(name)]
         node, timed_out = "", []
@@ -86,6 +86,8 @@ def command(
         except KeyboardInterrupt:
             _give_up(file, update, progress, node, ProblemError("interrupted"))
         progress.end()
+    if others := ", ".join(filter(progress.had_another_command, update.nodes)):
+        say(f"mpreg: an earlier `command` has updated {others}; if they need today's, run the update again")
     if timed_out:
         fail(
             f"all {len(update.nodes)} nodes are updated, but the drain of {', '.join(timed_out)} did not end within "

@@ -17,6 +17,7 @@ from mpreg_cli.operate import drain_wait as emptying
 from mpreg_cli.operate import rolling_update
 from mpreg_cli.operate.progress import Progress
 from mpreg_cli.operate.quorum_check import Pool, weak
+from mpreg_cli.program.files import read_record
 
 
 class Nodes:
@@ -195,6 +196,18 @@ def test_an_update_that_was_killed_goes_on_with_the_node_at_which_it_was(cli, no
     done = cli("rolling-update", nodes.file())
     assert done.exit_code == 0, done.stderr
     assert nodes.order() == ["a", "b", "c"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_an_update_names_the_nodes_that_got_another_command(cli, nodes, is_changed):
+    file = Path(nodes.file())
+    command = read_record(str(file), rolling_update.Update).command
+    with Progress(str(file), "install another release" if is_changed else command) as earlier:
+        earlier.note("a", "done")
+    resumed = cli("rolling-update", str(file))
+    assert (resumed.exit_code, nodes.order()) == (0, ["b", "c"])
+    assert ("an earlier `command` has updated a;" in resumed.stderr) == is_changed
 
 
 @pytest.mark.slow
