@@ -121,7 +121,7 @@ class NodeHttp:
         import httpx2
 
         self._renew()
-        content = None if body is None else json.dumps(body).encode()
+        content = None if body is None else _encoded(body)
         timeout = httpx2.Timeout(timeout_s, connect=min(timeout_s, CONNECT_S))
         with self._reaching(timeout_s, method):
             response = self._client.request(
@@ -254,6 +254,16 @@ def _tls_trouble(error: BaseException | None, ca_file: str) -> str:
         return f"the port does not speak TLS; {_CHECK_URL}"
     remedy = remedy_of(error, ca_file)
     return remedy and f"{_REASON.sub('', str(error)).lower()}; {remedy}"
+
+
+def _encoded(body: Answer) -> bytes:
+    """Return a body as JSON. Raises `Refused` for a value that a node could only call malformed."""
+    try:
+        return json.dumps(body, allow_nan=False, ensure_ascii=False).encode()
+    except UnicodeEncodeError:
+        raise Refused("invalid_input: expected texts in UTF-8, got other bytes; nothing was sent") from None
+    except ValueError:
+        raise Refused("invalid_input: expected finite numbers, got an infinity or NaN; nothing was sent") from None
 
 
 def _utf_8(text: str) -> str:

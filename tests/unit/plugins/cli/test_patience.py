@@ -155,3 +155,12 @@ def test_an_error_within_a_stream_is_said(cli, canned):
     url, _ = canned(200, f"event: error\ndata: {json.dumps({'error': error})}\n\n")
     result = cli("subscribe", "t", "--api", url)
     assert (result.exit_code, result.stderr) == (1, "mpreg: overloaded: too many subscribers; a retry may succeed\n")
+
+
+@pytest.mark.parametrize(
+    ("args", "expected"), [(("1e999",), "finite numbers"), (("1", "--ttl", "nan"), "finite"), (("\udcff",), "UTF-8")]
+)
+def test_a_value_that_json_lacks_is_named_and_not_sent(cli, canned, args, expected):
+    url, asked = canned(200, {})
+    refused = cli("state", "put", "k", *args, "--api", url)
+    assert (refused.exit_code, expected in refused.stderr, asked) == (1, True, [])
