@@ -318,6 +318,11 @@ def test_a_typed_dict_keeps_its_extra_items(kind, value):
     assert change_as(value, kind, "it") == ""
 
 
+@pytest.mark.parametrize("extra", ["Nowhere", typing.Literal[1.5, b"x"], typing.Callable, type("Plain", (), {})])
+def test_extra_items_of_a_type_that_cannot_be_read_stay_json(extra):
+    assert taken({"a": 1, "b": "c"}, TypedDict("Open", {"a": int}, extra_items=extra)) == {"a": 1, "b": "c"}
+
+
 def test_an_extra_item_must_have_the_declared_type():
     with pytest.raises(InvalidInputError, match="Expected `int`, got `str`"):
         taken({"name": "a", "b": "two"}, Counts)

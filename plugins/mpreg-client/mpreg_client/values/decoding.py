@@ -224,6 +224,8 @@ def _check_distinct(members: tuple[Any, ...]) -> None:
 
 
 def _parts_for_msgspec(kind: Any) -> list[Any]:
+    if extra_items_of(kind) is not None:  # those are checked only as far as they can be
+        return [it.kind for it in fields_of(kind) or ()]
     is_opaque = is_model(kind) or _is_validated(kind) or Any in alternatives(kind)
     return [] if is_opaque or (get_origin(kind) is Annotated and _needs_stand_in(kind)) else parts_of(kind)
 
@@ -438,13 +440,24 @@ def _read_record(kind: Any, mirror: Callable[[], Any], data: Any) -> Any:
     if (extra := extra_items_of(kind)) is not None:
         keys = {it.key for it in fields_of(kind) or ()}
         others = {key: it for key, it in data.items() if key not in keys}
-        given |= _convert(others, dict.__class_getitem__((str, resolved(extra))))
+        given |= _convert(others, dict.__class_getitem__((str, _readable_or_any(extra))))
     declared = [*getattr(cls, "__dataclass_fields__", {}).values(), *getattr(cls, "__attrs_attrs__", ())]
     later = {it.name: given.pop(it.name) for it in declared if not it.init and it.name in given}
     record = cls(**given)
     for name, value in later.items():
         object.__setattr__(record, name, value)
     return record
+
+
+@by_type
+def _readable_or_any(kind: Any) -> Any:
+    """Return the type as which extra items are read. Those of a type that cannot be read stay plain JSON."""
+    try:
+        check_readable(kind)
+    except TypeError:
+        return Any
+    inside = reachable(kind, _parts_for_msgspec)
+    return Any if any(isinstance(it, Undefined) or _is_unknown(it) for it in inside) else resolved(kind)
 
 
 def _read_union(members: list[Any], data: Any) -> Any:
