@@ -40,7 +40,7 @@ def standard_streams() -> Iterator[None]:
 def _flush() -> None:
     """Write the rest of the output. Python would do that too late for a message."""
     try:
-        if not sys.stdout.closed:
+        if sys.stdout is not None and not getattr(sys.stdout, "closed", False):  # a plugin may have replaced it
             sys.stdout.flush()
     except BrokenPipeError:  # a reader such as `head` wants no more; typer ends as quietly during a command
         discard(sys.stdout)
@@ -48,8 +48,11 @@ def _flush() -> None:
 
 
 def _reopen_closed() -> None:
-    """Open the null device for each closed stream. Otherwise the next file or socket would get its descriptor."""
-    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
+    """Open the null device for each closed stream. Otherwise the next file or socket would get its descriptor.
+
+    It is opened for writing, so a closed input still fails, and does not pass for an empty one.
+    """
+    while (descriptor := os.open(os.devnull, os.O_WRONLY)) <= 2:
         os.set_inheritable(descriptor, True)
         name = ("stdin", "stdout", "stderr")[descriptor]
         stream = os.fdopen(descriptor, "w" if descriptor else "r", encoding="utf-8", closefd=False)

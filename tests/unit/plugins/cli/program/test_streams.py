@@ -42,6 +42,16 @@ def test_closed_streams_become_the_null_device_also_for_children(redirection):
     assert (ended.returncode, ended.stderr) == (0, "")
 
 
+def test_a_closed_input_is_not_an_empty_one():
+    assert "Bad file descriptor" in run("sys.stdin.read()", "<&-").stderr
+
+
+@pytest.mark.parametrize("stream", ["None", "type('Tee', (), {'write': len, 'flush': int})()"])
+def test_a_plugin_may_replace_the_output(stream):
+    ended = run(f"sys.stdout = {stream}; sys.exit(3)")
+    assert (ended.returncode, ended.stderr) == (3, "")
+
+
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="it needs /dev/full")
 @pytest.mark.parametrize(
     ("statement", "flags"), [("print(1)", ()), ("print(1)", ("-u",)), ("sys.stdout.buffer.write(bytes(10**6))", ())]
