@@ -254,3 +254,13 @@ def test_only_a_switch_keeps_a_federation_of_0_3_0_from_getting_an_admin(init):
     assert not (OUT / "operator").exists()
     init(THREE)
     assert "operator/admin.pem" in files()
+
+
+@pytest.mark.slow
+def test_an_empty_folder_in_place_of_an_earlier_ca_gets_no_second_one(init):
+    init(THREE)
+    for folder in OUT.iterdir():
+        if folder.name != "operator":
+            folder.rename(folder.name)
+    (OUT / "ca").mkdir()
+    assert "ca.key is missing: put it back" in init(THREE).stderr

@@ -51,14 +51,15 @@ def _write(file: str, out: Path) -> tuple[list["Machine"], bool]:
     from mpreg_cli.operate.init.directory import WHOLE, finish, is_unused
     from mpreg_cli.operate.init.inventory import DAY_S, Inventory, check_inventory
     from mpreg_cli.operate.init.layout import assign, check_written, configuration
-    from mpreg_cli.operate.init.operator import write_operator
+    from mpreg_cli.operate.init.operator import OPERATOR, write_operator
     from mpreg_cli.operate.security.issuance import signing_authority
 
     for left in out.glob(f"*/{WHOLE}"):
         finish(left.parent)
     written, ca = output.read_machines(out), out / CA
     inventory = read_record(file, Inventory, lambda it: list(check_inventory(it)) or check_written(it, written))
-    if not written and is_unused(ca):
+    has_run = written or (ca.exists() and not is_unused(out / OPERATOR))
+    if not has_run and is_unused(ca):
         if not all(inventory.federation.split(".")):
             got = f"expected a name without '..' or a final '.', got {inventory.federation!r}"
             why = "Go programs such as Prometheus cannot parse its certificates"
