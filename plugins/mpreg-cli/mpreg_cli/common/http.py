@@ -261,9 +261,9 @@ def _encoded(body: Answer) -> bytes:
     try:
         return json.dumps(body, allow_nan=False, ensure_ascii=False).encode()
     except UnicodeEncodeError:
-        raise Refused("invalid_input: expected texts in UTF-8, got other bytes; nothing was sent") from None
+        raise Refused("invalid: expected texts in UTF-8, got other bytes; nothing was sent") from None
     except ValueError:
-        raise Refused("invalid_input: expected finite numbers, got an infinity or NaN; nothing was sent") from None
+        raise Refused("invalid: expected finite numbers, got an infinity or NaN; nothing was sent") from None
 
 
 def _utf_8(text: str) -> str:

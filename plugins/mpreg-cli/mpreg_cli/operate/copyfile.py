@@ -4,7 +4,7 @@ import json
 import os
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -50,13 +50,26 @@ def check(file: Path) -> Copy:
 def open_checked(file: Path) -> Iterator[CheckedBackup]:
     """Open a backup once, and check it. It may then be replaced or deleted. A pipe is kept in a temporary file."""
     with ExitStack() as stack:
+        action = "read the backup"
         try:
-            source = stack.enter_context(file.open("rb"))
-            kept = source if source.seekable() else stack.enter_context(TemporaryFile())
+            kept = source = stack.enter_context(file.open("rb"))
+            if not source.seekable():
+                action += ", or keep it in TMPDIR"
+                kept = stack.enter_context(_temporary_file())
             backup = CheckedBackup(file, source, kept)
         except OSError as error:
-            fail(f"{file}: cannot read the backup: {error.strerror}")
+            fail(f"{file}: cannot {action}: {error.strerror}")
         yield backup
+
+
+@contextmanager
+def _temporary_file() -> Iterator[IO[bytes]]:
+    file = TemporaryFile()  # noqa: SIM115
+    try:
+        yield file
+    finally:
+        with suppress(OSError):  # it would repeat a write that has failed
+            file.close()
 
 
 class CheckedBackup:

@@ -131,7 +131,7 @@ def _last_words(text: str) -> Iterator[None]:
     with ExitStack() as handlers:
         with suppress(ValueError):  # this is not the main thread
             for number in (signal.SIGTERM, signal.SIGHUP):
-                if signal.getsignal(number) is signal.SIG_DFL:
+                if signal.getsignal(number) is signal.SIG_DFL and os.getpid() != 1:  # no signal ends process 1
                     handlers.callback(signal.signal, number, signal.signal(number, end))
         yield
 

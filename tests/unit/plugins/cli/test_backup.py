@@ -2,7 +2,9 @@
 
 import json
 import subprocess
+from functools import partial
 from hashlib import sha256
+from pathlib import Path
 
 import httpx2
 import pytest
@@ -87,6 +89,16 @@ def test_a_backup_is_restored_from_a_pipe(ask, copy):
     with subprocess.Popen(["cat", copy], stdout=subprocess.PIPE) as cat:
         assert ask("restore", f"/dev/fd/{cat.stdout.fileno()}", "--yes").exit_code == 0
     assert value_of(ask, "copied") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="it needs /dev/full")
+def test_a_pipe_without_room_for_its_copy_is_one_error(ask, copy, monkeypatch):
+    monkeypatch.setattr("mpreg_cli.operate.copyfile.TemporaryFile", partial(open, "/dev/full", "wb"))
+    with subprocess.Popen(["cat", copy], stdout=subprocess.PIPE) as cat:
+        refused = ask("restore", f"/dev/fd/{cat.stdout.fileno()}", "--yes")
+    assert isinstance(refused.exception, SystemExit)
+    assert refused.stderr.endswith("keep it in TMPDIR: No space left on device\n")
 
 
 @pytest.mark.slow
