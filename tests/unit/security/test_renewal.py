@@ -1,12 +1,13 @@
 """A node uses changed certificate files for new connections, if other nodes would accept them."""
 
 import shutil
+from unittest.mock import Mock
 
 import pytest
 from cryptography import x509
 
 from mpreg_core.api.identity import node_uri
-from mpreg_core.errors import ForbiddenError
+from mpreg_core.errors import ConfigError, ForbiddenError
 from mpreg_node.config.load import read_config
 from mpreg_node.security.certificates import certificates_of, renew
 
@@ -99,3 +100,15 @@ def test_wrong_files_change_nothing_until_right_ones_come(config, files, caplog,
     renew(tls, config)
     assert tls.refused == ""
     assert tls.ends_ms > ends_ms
+
+
+def test_files_that_could_not_be_read_are_tried_again(config, files, monkeypatch):
+    tls = certificates_of(config)
+    replace(config, files.node())
+    with monkeypatch.context() as shortage:
+        shortage.setattr("mpreg_node.security.certificates.certificates_of", Mock(side_effect=ConfigError("no file")))
+        renew(tls, config)
+    before = contexts(tls)
+    assert tls.refused
+    renew(tls, config)
+    assert (tls.refused, contexts(tls) != before) == ("", True)

@@ -43,20 +43,21 @@ def certificates_of(config: NodeConfig) -> Certificates | None:
 
 
 def renew(tls: Certificates, config: NodeConfig) -> None:
-    """Reload changed files for new connections. Invalid files are logged and ignored."""
+    """Reload changed files for new connections. Invalid ones are logged once, and tried again: the cause may pass."""
     security = config.security
     version = _version_of(config)
-    if version == tls.version:
+    is_changed, tls.version = version != tls.version, version
+    if not (is_changed or tls.refused):
         return
-    tls.version = version
     try:
         newer = certificates_of(config)
         assert newer is not None, "TLS stays on while a node runs"
         tls.become(newer)
     except ConfigError as error:
         tls.refused = str(error)
-        text = "the certificate files have changed and were not loaded: %s"
-        logger.error(text, error, extra={"event": "CertificateRefused"})
+        if is_changed:
+            text = "the certificate files have changed and were not loaded: %s"
+            logger.error(text, error, extra={"event": "CertificateRefused"})
     else:
         text = "new connections use the certificate in %s from now on"
         logger.info(text, security.cert_file or security.ca_file, extra={"event": "CertificateChanged"})
