@@ -83,6 +83,7 @@ def plan_of(
     backend: str = "asyncio",
     services: bool = True,
     record: SecurityRecord = EMPTY,
+    checks_disk: bool = True,
 ) -> Plan:
     """Decide what the node runs. `specs` are `--plugins` flags, `backend` is asyncio or trio.
 
@@ -113,7 +114,8 @@ def plan_of(
     if problems or resolved is None or transport is None:
         raise ConfigProblems(problems)
     journal = JournalWriter(Path(config.node.data_dir) / config.node.id if config.node.data_dir else None)
-    journal.check()
+    if checks_disk:
+        journal.check()
     own = own_certificate(tls, clock.wall_ms()) if tls is not None else None
     is_renewed = bool(issuer or record.issuer.certificate)
     late = judge(own) if own is not None and (own.is_overdue or not is_renewed) else None

@@ -5,7 +5,7 @@ import os
 import shutil
 import ssl
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
@@ -31,6 +31,7 @@ from mpreg_core import (
     MpregError,
     NotFoundError,
     PayloadTooLargeError,
+    StorageError,
     UnauthenticatedError,
     client_uri,
     node_uri,
@@ -212,6 +213,20 @@ async def test_a_revocation_in_one_file_counts_there_and_shows_as_a_difference(t
         ]
         assert states(await tree.changes("l").status()) == "followed followed behind"
         await until(lambda: "l and r have different revoked tokens" in [it.what for it in tree.api["g"].findings()], 30)
+
+
+async def test_a_revocation_counts_at_a_node_that_cannot_write(tree, monkeypatch):
+    def refuse(*_):
+        raise StorageError("the disk is read-only")
+
+    async with tree:
+        await tree.start("g")
+        monkeypatch.setattr("mpreg_node.plan.JournalWriter.check", refuse)
+        monkeypatch.setattr("mpreg_node.security.secret_files.store", refuse)
+        with suppress(MpregError):
+            await tree.changes().revoke_tokens("sub ann")
+        await until(lambda: not tree.accepts("g", tree.token("ann")))
+        assert "a restart would lose" in str(await tree.changes().status())
 
 
 async def test_no_secret_passes_through_a_kernel_or_into_a_journal_or_a_log(tree, caplog, monkeypatch):

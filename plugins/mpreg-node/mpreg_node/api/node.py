@@ -343,16 +343,17 @@ class Node:
     def _grace_left_s(self) -> float:
         return max(self.grace_s, self._unused_s)
 
-    def _planned(self, config: NodeConfig) -> Plan:
-        record = self._security.record
+    def _planned(self, config: NodeConfig, *, checks_disk: bool = True) -> Plan:
         return plan_of(
-            config, self._plugins, self._specs, backend=self._backend, services=self._services, record=record
-        )
+            config, self._plugins, self._specs, backend=self._backend, services=self._services,
+            record=self._security.record, checks_disk=checks_disk,
+        )  # fmt: skip
 
     def _apply_security_record(self) -> None:
         assert self._node is not None
         self._refuse_revoked()
-        self._apply(replace(self._planned(self._config), at_next_start=self._plan.at_next_start), self._node.waits)
+        after = self._planned(self._config, checks_disk=False)  # a revocation counts even if it cannot be stored
+        self._apply(replace(after, at_next_start=self._plan.at_next_start), self._node.waits)
 
     def _refuse_revoked(self) -> None:
         if self._plan.tls is not None:
