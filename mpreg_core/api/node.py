@@ -721,6 +721,8 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
     async def resume(self) -> None:
         """End a drain, and accept requests again.
 
+        :raises ConflictError: the node is shutting down.
+
         Example::
 
             await node.drain()

@@ -590,3 +590,25 @@ async def test_a_lock_is_renewed_in_time_also_if_its_answer_came_late(node, monk
         await g.state.put("lock", 1, if_absent=True, ephemeral=True)
         (mine,) = g._core.plugin_features["locks"].leases._mine.values()
         assert mine.renew_ns - asked_ns - RENEW_NS < 0.5 * NS_PER_S
+
+
+@pytest.mark.slow
+async def test_a_shutdown_that_the_owner_ignores_can_be_resumed(node):
+    async with node("g", "global", "us") as g:
+        await g.shutdown()
+        await g.resume()
+        assert g.status().node.state == "ready"
+
+
+@pytest.mark.slow
+async def test_the_drain_at_the_end_of_the_context_is_not_resumed(node, monkeypatch):
+    async def finish(*_):
+        with pytest.raises(ConflictError, match="cannot be undone"):
+            await g.resume()
+        refused.append(True)
+
+    refused = []
+    monkeypatch.setattr("mpreg_node.api.node.finish", finish)
+    async with node("g", "global", "us") as g:
+        pass
+    assert refused

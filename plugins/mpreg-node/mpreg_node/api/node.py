@@ -133,6 +133,8 @@ class Node:
             raise
 
     async def __aexit__(self, *error: Any) -> bool | None:
+        if self._node is not None:
+            self._node.is_closing = True
         return await self._exit.__aexit__(*error)
 
     async def _undo(self, error: BaseException) -> BaseException:

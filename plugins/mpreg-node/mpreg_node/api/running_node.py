@@ -89,6 +89,7 @@ from mpreg_core.contracts.events import (
 )
 from mpreg_core.contracts.router import Policy
 from mpreg_core.errors import (
+    ConflictError,
     InvalidInputError,
     MpregError,
     NotFoundError,
@@ -165,6 +166,7 @@ class RunningNode(Federation, NodeApi):
         self.added_gauges: list[Callable[[], Mapping[CounterKey, float]]] = []
         self.waits: Mapping[str, str] = {}
         self.stopping = anyio.Event()
+        self.is_closing = False  # its owner has left the context, as after SIGTERM
         self.step, self.perform = driver.step, driver.perform
         self.shared_step = SharedStep(driver)
         self._driver = driver
@@ -265,6 +267,8 @@ class RunningNode(Federation, NodeApi):
         return remaining(self._driver)
 
     async def resume(self) -> None:
+        if self.is_closing:  # `stopping` is only a request, which a program that embeds the node may ignore
+            raise ConflictError("a shutdown cannot be undone: start the node again when it has ended", where=self.name)
         self._driver.carry_out(self._driver.core.resume(clock.now_ns()))
 
     async def shutdown(self) -> None:
