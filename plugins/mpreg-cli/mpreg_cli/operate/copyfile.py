@@ -52,7 +52,8 @@ def open_checked(file: Path) -> Iterator[CheckedBackup]:
     with ExitStack() as stack:
         action = "read the backup"
         try:
-            kept = source = stack.enter_context(file.open("rb"))
+            source = stack.enter_context(file.open("rb"))
+            kept: IO[bytes] = source
             if not source.seekable():
                 action += ", or keep it in TMPDIR"
                 kept = stack.enter_context(_temporary_file())
