@@ -10,6 +10,7 @@ from msgspec import structs
 from real_nodes import until
 
 from mpreg_core import InvalidInputError
+from mpreg_core.api.node import Reloaded
 from mpreg_node import ConfigProblems, Node, load_config
 from mpreg_node.api.reload import FIXED
 from mpreg_node.config.model import SECTIONS, AuthenticationSection, NodeConfig, Peer
@@ -84,6 +85,25 @@ async def test_another_tier_waits_with_all_that_the_running_pools_cannot_change(
         }
         done = await g.reload()
         assert ("gossip.fanout" in done.changed, {*done.waiting}) == (True, {"node.hub_tier", "consensus.threshold"})
+
+
+@pytest.mark.slow
+async def test_a_parent_waits_with_the_tier_that_it_needs(node):
+    file = File(node, "g", "global", "us")
+    async with file.runner as g:
+        file.sections = {"node": {"hub_tier": "regional", "parent_hub": "top", "drain_timeout": 7.0}}
+        done = await g.reload()
+        assert (done.changed, {*done.waiting}) == (["node.drain_timeout"], {"node.hub_tier", "node.parent_hub"})
+
+
+@pytest.mark.slow
+async def test_a_limit_of_proposals_above_that_of_the_engine_is_reported(node):
+    file = File(node, "g", "global", "us", memory={"max_consensus_proposals": 5})
+    reported = {"memory.max_consensus_proposals": "the consensus engine has started with at most 5"}
+    async with file.runner as g:
+        for limit, waits in ((2, {}), (5, {}), (6, reported), (None, reported), (5, {})):
+            file.sections = {"memory": {"max_consensus_proposals": limit}}
+            assert await g.reload() == Reloaded(["memory.max_consensus_proposals"], waits)
 
 
 @pytest.mark.slow

@@ -26,7 +26,15 @@ from mpreg_node.api.events.streams import Broadcast
 from mpreg_node.api.features import open_features
 from mpreg_node.api.internal_services import handlers
 from mpreg_node.api.overflows import DriverOverflows
-from mpreg_node.api.reload import change, changed_services, moves_services, refusals, waiting
+from mpreg_node.api.reload import (
+    applied_in_part,
+    change,
+    changed_services,
+    moves_services,
+    refusals,
+    waiting,
+    waiting_with_tier,
+)
 from mpreg_node.api.running_node import RunningNode, starting_listeners
 from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.service import Security
@@ -231,9 +239,11 @@ class Node:
         self._set_config_check(Check("healthy", {}))
         text = "configuration reloaded; changed: %s"
         logger.info(text, ", ".join(changed) or "nothing", extra={"event": "Reloaded"})
+        assert self.driver is not None, "the node does not run"
+        waits = applied_in_part(self.driver, after) | dict(waits)
         for key, reason in waits.items():
             logger.warning("%s changes at the next restart: %s", key, reason, extra={"event": "RestartNeeded"})
-        return Reloaded(changed, dict(waits))
+        return Reloaded(changed, waits)
 
     async def wait_restarted(self) -> None:
         """Wait until each listener that a reload restarts has started, or has failed to.
@@ -266,6 +276,7 @@ class Node:
         reasons: dict[Path, str] = {}
         while (found := waiting(self.driver, self._plan, after, owns_log=True)).keys() - reasons.keys():
             reasons |= found  # with its old tier, the node has other pools, so further keys may have to wait
+            reasons |= waiting_with_tier(self._config, config, check(keeping(self._config, config, reasons)))
             if problems := check(kept := keeping(self._config, config, reasons)):
                 raise ConfigProblems(problems)
             after = replace(self._planned(kept), at_next_start=written)

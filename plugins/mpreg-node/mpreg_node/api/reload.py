@@ -1,8 +1,9 @@
 """Configuration reload: which keys take effect at once, and which need a restart."""
 
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from math import inf
 
 from msgspec import structs
 
@@ -10,7 +11,7 @@ from mpreg_core.ids import Family
 from mpreg_core.sockets import reason_of
 from mpreg_node.assembly import changeable_settings, parts_of, seals_of
 from mpreg_node.config.model import SECTION_OF, NodeConfig
-from mpreg_node.config.problems import ConfigProblems, Path, Problem, problem_at
+from mpreg_node.config.problems import ConfigProblems, Path, Problem, dotted, problem_at
 from mpreg_node.config.values import differing
 from mpreg_node.kernel.bindings import part_of
 from mpreg_node.plan import Plan
@@ -26,6 +27,7 @@ PROMISED = "the consensus engine must keep its promises to the other voters"
 INCOMPATIBLE = "the other members of the pool would not understand the new strategy"
 CONNECTED = "connections that are open would stay as they are"
 MADE = "it is read when the node starts"
+WITH_TIER = "it does not fit the tier that the node keeps until then"
 LOGS = "the program that embeds this node configures logging"
 
 FIXED: Mapping[str, str] = {
@@ -91,6 +93,25 @@ def _why_fixed(driver: Driver, before: Plan, after: Plan, path: Path) -> str:
         is_switch = bool(before.config.security.gossip_keys) != bool(after.config.security.gossip_keys)
         return CONNECTED if is_switch else ""
     return FIXED.get(f"{section}.{path[1]}", "")
+
+
+def waiting_with_tier(before: NodeConfig, after: NodeConfig, problems: Iterable[Problem]) -> dict[Path, str]:
+    """Return the changed keys that have one of the `problems` while a new tier waits, each with the reason."""
+    if before.node.hub_tier == after.node.hub_tier:
+        return {}
+    wrong = {problem.path for problem in problems}
+    return {path: WITH_TIER for path in differing(before, after) if dotted(path) in wrong}
+
+
+def applied_in_part(driver: Driver, plan: Plan) -> dict[str, str]:
+    """Return the keys of the running plan that take their full effect only after a restart, each with the reason."""
+    state = driver.core.state
+    for stack in state.stacks.values():
+        if (stack.tier, "consensus") not in state.swapped:
+            most = getattr(stack.consensus.part.options, "max_proposals", inf)
+            if getattr(plan.resolved.pools[stack.tier]["consensus"].options, "max_proposals", 0) > most:
+                return {"memory.max_consensus_proposals": f"the consensus engine has started with at most {most}"}
+    return {}
 
 
 def refusals(config: NodeConfig, reasons: Mapping[Path, str]) -> list[Problem]:
