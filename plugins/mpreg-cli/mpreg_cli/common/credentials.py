@@ -5,8 +5,11 @@ certificate that it cannot use, and reports it if the node then refuses. It neve
 verify the node. A wrong option is an error at once.
 """
 
+import json
 import os
 import ssl
+import time
+from base64 import urlsafe_b64decode
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -52,6 +55,14 @@ class TokenSource:
         if self._for_http and (not (token.isascii() and token.isprintable()) or " " in token):
             raise ConfigError("expected printable ASCII without spaces", where=where)
         return token
+
+
+def has_expired(token: str) -> bool:
+    """True if the token is a JWT whose claim `exp` has passed. It serves only for advice, and verifies nothing."""
+    with suppress(ValueError, LookupError, TypeError):
+        claims = json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))
+        return bool(claims["exp"] < time.time())
+    return False
 
 
 def usable_tls(

@@ -232,12 +232,17 @@ class NodeHttp:
 
     def _advice(self) -> str:
         """Return the likely cause of a broken connection. A server that refuses a certificate may send no alert."""
+        from mpreg_cli.common.credentials import has_expired
         from mpreg_client.connection.remedies import REPLACE_OWN, invalid_period
 
         cert_file = self._source.cert_file
         if cert_file and (problem := invalid_period(cert_file, self._source.ca_file)):
             return f"; {problem}"
-        return "" if self._has_responded else f"; {REPLACE_OWN if cert_file else _CHECK_URL}"
+        if has_expired(self._credentials.token):
+            return "; the token has expired: repeat the command with one that lasts long enough"
+        if self._has_responded:
+            return ""
+        return f"; unless the node has just stopped, {REPLACE_OWN}" if cert_file else f"; {_CHECK_URL}"
 
 
 def _tls_trouble(error: BaseException | None, ca_file: str) -> str:

@@ -74,9 +74,13 @@ def _check_members(node: NodeHttp, pool: str) -> None:
         names = ", ".join(unable)
         fail(f"{names} would keep newer data: update mpreg there, or unblock its backup plugin; nothing changed", NO)
     quorum = node.get("/api/quorum", pool=pool, also=(CONFLICT,))
+    away = [name for name, why in others.items() if why == "failed"]
     if not quorum.get("decides") and quorum.get("can_tell", True):
-        say(f"mpreg: {pool} has no quorum: a majority of its voters is unreachable")
-    if away := [name for name, why in others.items() if why == "failed"]:
+        if away or {*quorum.get("voters", {}).values()} != {"alive"}:
+            say(f"mpreg: {pool} has no quorum: a majority of its voters is unreachable")
+        else:
+            say(f"mpreg: {pool} has no quorum, though all voters respond; a disk may be full: run `mpreg doctor`")
+    if away:
         say(
             f"mpreg: these members are unreachable: {', '.join(away)}. Data newer than the backup will be lost there, "
             "too"

@@ -204,8 +204,9 @@ def test_a_restore_says_first_who_is_away_and_that_no_majority_answers(ask, copy
         return False
 
     assert "unreachable" not in ask("restore", str(copy)).stderr
-    monkeypatch.setattr("mpreg_node.builtin.backup.api.BackupApi.others", others_of({"b": "failed", "c": "failed"}))
     monkeypatch.setattr("mpreg_node.builtin.backup.api.BackupApi._has_quorum", has_no_quorum)
+    assert "has no quorum, though all voters respond" in ask("restore", str(copy)).stderr
+    monkeypatch.setattr("mpreg_node.builtin.backup.api.BackupApi.others", others_of({"b": "failed", "c": "failed"}))
     told = ask("restore", str(copy)).stderr.splitlines()
     assert told[0] == f"mpreg: {POOL} has no quorum: a majority of its voters is unreachable"
     assert told[1].startswith(

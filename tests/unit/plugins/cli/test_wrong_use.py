@@ -2,6 +2,7 @@
 
 import os
 import socket
+from base64 import urlsafe_b64encode
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from socketserver import BaseRequestHandler, TCPServer
 from threading import Thread
@@ -147,13 +148,7 @@ def test_the_url_may_come_from_the_environment_and_a_flag_is_stronger(cli, api, 
     assert cli("status", "--api", f"{api}/").exit_code == 0
 
 
-@pytest.mark.slow_except_first
-@pytest.mark.parametrize(
-    ("scheme", "reply", "reason"),
-    [("http", b"", "the connection broke"), ("https", b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak TLS")],
-    ids=["port", "scheme"],
-)
-def test_a_wrong_port_or_scheme_is_3_with_advice(cli, scheme, reply, reason):
+def status_of_a_server_that_closes(cli, scheme, reply, *options):
     class Handler(BaseRequestHandler):
         def handle(self):
             self.request.recv(65536)
@@ -161,7 +156,25 @@ def test_a_wrong_port_or_scheme_is_3_with_advice(cli, scheme, reply, reason):
 
     with TCPServer(("127.0.0.1", 0), Handler) as server:
         Thread(target=server.handle_request, daemon=True).start()
-        result = cli("status", "--api", f"{scheme}://127.0.0.1:{server.server_address[1]}")
+        return cli("status", "--api", f"{scheme}://127.0.0.1:{server.server_address[1]}", *options)
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize("claims", [b'{"exp": 1}', b'{"exp": 1e12}', b'{"exp": "1"}', b"{}", b"[]", b"\xff"])
+def test_a_broken_connection_names_the_token_only_if_it_has_expired(cli, claims):
+    token = f"head.{urlsafe_b64encode(claims).decode().rstrip('=')}.signature"
+    result = status_of_a_server_that_closes(cli, "http", b"", "--token", token)
+    assert (result.exit_code, "the token has expired" in result.stderr) == (3, claims == b'{"exp": 1}')
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize(
+    ("scheme", "reply", "reason"),
+    [("http", b"", "the connection broke"), ("https", b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak TLS")],
+    ids=["port", "scheme"],
+)
+def test_a_wrong_port_or_scheme_is_3_with_advice(cli, scheme, reply, reason):
+    result = status_of_a_server_that_closes(cli, scheme, reply)
     assert result.exit_code == 3
     assert reason in result.stderr
     assert "listen_port and the right scheme" in result.stderr
