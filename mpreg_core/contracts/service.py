@@ -9,12 +9,15 @@ from msgspec import Struct
 from mpreg_core.api.messages import Json
 from mpreg_core.api.node import NodeApi
 from mpreg_core.contracts.access import Authenticator
-from mpreg_core.contracts.gateway_route import AnyGatewayRouteSpec
 from mpreg_core.contracts.transport import Tls
 from mpreg_core.names import Endpoint
 
 if TYPE_CHECKING:
     from anyio.abc import TaskStatus
+
+    from mpreg_core.contracts.gateway_route import AnyGatewayRouteSpec
+else:
+    AnyGatewayRouteSpec = Any  # a spec has callables, with which a `ServicePlan` would have no JSON schema
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, nullconte
 
 import anyio
 import httpx2
+import msgspec
 import pytest
 from anyio.streams.buffered import BufferedByteReceiveStream
 from real_nodes import anyio_backend  # noqa: F401  # a fixture
@@ -246,6 +247,10 @@ def test_a_configuration_that_opens_the_node_to_strangers_is_refused_before_it_r
     with pytest.raises(ConfigError) if refused else nullcontext() as caught:
         SPEC.check(plan, options)
     assert not refused or caught.value.where == refused
+
+
+def test_the_plan_of_a_service_has_a_json_schema():
+    assert "backend" in msgspec.json.schema(ServicePlan)["$defs"]["ServicePlan"]["properties"]
 
 
 def test_a_backend_whose_server_is_not_installed_is_refused_before_it_runs(monkeypatch):
