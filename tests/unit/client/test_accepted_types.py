@@ -232,13 +232,17 @@ def program(request, monkeypatch):
     return module
 
 
-def test_a_name_for_type_checkers_matters_only_if_a_value_needs_it(program):
+def check_values_without_the_missing_names(program):
     day = program.date(2027, 1, 1)
     assert (called(program.untyped, 1), called(program.typed, day)) == (1, day)
     for kind in (program.Plain, program.Packed, program.Row, program.Keyed):
         assert taken([kind(day=day)], list[kind | None]) == [kind(day=day)]
     assert service_error(details_for(program.LateError(day)), "", "").day == day
     assert handlers_of(program.Diary, program.Notes(), "", is_blocking=True)
+
+
+def test_a_name_for_type_checkers_matters_only_if_a_value_needs_it(program):
+    check_values_without_the_missing_names(program)
     with pytest.raises(InvalidInputError, match=r"Logger.*outside of `if TYPE_CHECKING`"):
         taking_requests(program.unreadable)
     with pytest.raises(InvalidInputError, match=r"expected a type.*Logger.*outside of `if TYPE_CHECKING`"):
@@ -260,16 +264,11 @@ def test_a_lazy_import_that_fails_matters_only_if_a_value_needs_it(monkeypatch, 
     source = source.replace("ClassVar[Logger]", "ClassVar[int]")  # `dataclass` would take it for a field
     monkeypatch.setitem(sys.modules, "program", program := ModuleType("program"))
     exec(future + source + LOGBOOK, vars(program))
-    day = program.date(2027, 1, 1)
-    assert (called(program.untyped, 1), called(program.typed, day)) == (1, day)
-    for kind in (program.Plain, program.Packed, program.Row, program.Keyed):
-        assert taken([kind(day=day)], list[kind | None]) == [kind(day=day)]
-    assert service_error(details_for(program.LateError(day)), "", "").day == day
-    assert handlers_of(program.Diary, program.Notes(), "", is_blocking=True)
+    check_values_without_the_missing_names(program)
     for refused in (
         lambda: taking_requests(program.unreadable),
         lambda: check_type(program.Needy),
-        lambda: taken({"day": day, "log": 1}, program.Plain),
+        lambda: taken({"day": program.date.min, "log": 1}, program.Plain),
         lambda: handlers_of(program.Logbook, program.Notes(), "", is_blocking=True),
     ):
         with pytest.raises(InvalidInputError, match="No module named 'not_installed'") as error:
