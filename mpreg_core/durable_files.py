@@ -74,7 +74,7 @@ def make_folder(folder: Path, mode: int = 0o777) -> None:
 
 
 def rename(old: Path, new: Path) -> None:
-    """Give a durable file or folder another name in the same folder, in the place of what had that name."""
+    """Give a durable file or folder another name in the same file system, in the place of what had that name."""
     old.replace(new)
     sync_folder(new.parent)
 

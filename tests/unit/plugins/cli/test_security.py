@@ -1,11 +1,13 @@
 """What `mpreg security`, `invite` and `join` refuse before they ask a node, and the operator's file of secrets."""
 
+import errno
 import os
 import ssl
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+import typer
 
 from mpreg_cli.operate.join.pinned_hub import PinnedHub
 from mpreg_cli.operate.security.keys import new_key
@@ -65,16 +67,38 @@ def join(cli, monkeypatch):
 
 
 @pytest.mark.parametrize("left", [(), ("lost+found",)])
-def test_a_join_fills_an_empty_directory_and_writes_nothing_beside_it(join, tmp_path, monkeypatch, left):
+@pytest.mark.parametrize("is_mounted", [False, True])
+def test_a_join_fills_an_empty_directory_and_leaves_nothing_beside_it(join, tmp_path, monkeypatch, left, is_mounted):
+    def within_one_mount(rename):
+        def checked(old, new):
+            if len({"volume" in Path(it).absolute().parts for it in (old, new)}) > 1:
+                raise OSError(errno.EXDEV, os.strerror(errno.EXDEV))
+            rename(old, new)
+
+        return checked
+
     for name in ("", *left):
         Path("volume", name).mkdir()
-    monkeypatch.setattr("os.path.ismount", lambda path: Path(path).name == "volume")
+    for name in ("rename", "replace") if is_mounted else ():
+        monkeypatch.setattr(os, name, within_one_mount(getattr(os, name)))
     monkeypatch.chdir("volume")
-    os.utime(tmp_path, (1, 1))
+    beside = {*tmp_path.iterdir()}
     joined = join(".")
     assert joined.exit_code == 0, joined.stderr
     assert {it.name for it in Path().iterdir()} == {"data", "node.key", "node.yaml", *left}
-    assert (tmp_path.stat().st_mtime, Path().stat().st_mode & 0o777) == (1, 0o700)
+    assert ({*tmp_path.iterdir()}, Path().stat().st_mode & 0o777) == (beside, 0o700)
+
+
+def test_an_empty_directory_stays_empty_until_the_hub_has_admitted_the_host(cli, monkeypatch):
+    def lost_response(hub, *_):
+        hub.may_be_admitted = True
+        seen.extend(out.iterdir())
+        raise typer.Exit(3)
+
+    seen = []
+    (out := Path("prepared")).mkdir()
+    monkeypatch.setattr(PinnedHub, "join", lost_response)
+    assert (cli(*JOIN, "--out", "prepared").exit_code, seen, [*out.iterdir()]) == (3, [], [])
 
 
 def test_a_join_puts_no_secrets_into_the_directory_of_another_user(join, monkeypatch):

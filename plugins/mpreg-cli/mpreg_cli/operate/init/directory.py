@@ -3,8 +3,10 @@
 The files are written to a temporary directory. If the target does not exist, one rename makes it appear whole.
 
 An empty target must stay the same directory: it may be a shell's working directory, a mount point, or the user's own
-in a parent that only root may write. So the temporary directory is inside it. Its rename to `WHOLE` commits the
-write. Then its entries move up, and `finish` completes that after a crash.
+in a parent that only root may write. So the temporary directory is renamed to `WHOLE` in it, which commits the write.
+Then its entries move up, and `finish` completes that after a crash.
+
+Scripts take a target that has any file for a finished one. So temporary files are beside it wherever that works.
 """
 
 import errno
@@ -30,12 +32,25 @@ def is_unused(path: Path) -> bool:
     return not path.exists() or all(it.name.startswith(SCRATCH) or it.name == "lost+found" for it in path.iterdir())
 
 
-def is_filled_in_place(path: Path) -> bool:
+def _is_filled_in_place(path: Path) -> bool:
     """True if `new_directory` keeps this directory. It replaces another user's, who could swap the files in it."""
     if not os.path.isdir(path):
         return False
     is_own = path.stat().st_uid == os.geteuid() and os.access(path, os.R_OK | os.W_OK | os.X_OK)
     return is_own or os.path.ismount(path)
+
+
+def has_scratch_inside(path: Path) -> bool:
+    """True if temporary files must be in a directory, because nothing can be renamed between it and its parent."""
+    if not _is_filled_in_place(path):
+        return False
+    try:
+        with tempfile.TemporaryDirectory(".part", f".{path.name}.", path.parent) as probe:
+            Path(probe).rename(inside := path / f"{SCRATCH}probe")  # `ismount` misses a bind mount
+            inside.rmdir()
+    except OSError:
+        return True
+    return False
 
 
 @contextmanager
@@ -46,11 +61,11 @@ def new_directory(path: Path) -> Iterator[Path]:
     for folder, prefix in (beside, inside):
         for left in folder.glob(f"{glob.escape(prefix)}{'?' * 8}.part"):  # a killed run has left secrets there
             shutil.rmtree(left, ignore_errors=True)
-    folder, prefix = inside if is_filled_in_place(path) else beside
+    folder, prefix = inside if has_scratch_inside(path) else beside
     part = Path(tempfile.mkdtemp(".part", prefix, folder))
     try:
         yield part
-        if folder == path:
+        if _is_filled_in_place(path):
             _commit(part, path)
             finish(path)
         else:

@@ -39,7 +39,7 @@ def command(
     """
     from cryptography.hazmat.primitives.asymmetric import ec
 
-    from mpreg_cli.operate.init.directory import SCRATCH, finish, is_filled_in_place, is_unused, new_directory
+    from mpreg_cli.operate.init.directory import SCRATCH, finish, has_scratch_inside, is_unused, new_directory
     from mpreg_cli.operate.init.output import write_joined
     from mpreg_cli.operate.join.pinned_hub import PinnedHub
     from mpreg_core import StorageError, is_id
@@ -51,7 +51,7 @@ def command(
     hub, key = PinnedHub(url, root), ec.generate_private_key(ec.SECP256R1())
     directory = out.resolve()
     attempt = directory.parent / f".{directory.name}.join"
-    if is_filled_in_place(directory) and not os.path.exists(attempt):
+    if not os.path.exists(attempt) and has_scratch_inside(directory):
         attempt = directory / f"{SCRATCH}join"
     is_repeated = os.path.exists(attempt)
     try:
