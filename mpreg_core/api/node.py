@@ -719,9 +719,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """
 
     async def resume(self) -> None:
-        """End a drain, and accept requests again.
-
-        :raises ConflictError: the node is shutting down.
+        """End a drain, and accept requests again. A node that is shutting down goes on draining.
 
         Example::
 

@@ -603,12 +603,13 @@ async def test_a_shutdown_that_the_owner_ignores_can_be_resumed(node):
 @pytest.mark.slow
 async def test_the_drain_at_the_end_of_the_context_is_not_resumed(node, monkeypatch):
     async def finish(*_):
-        with pytest.raises(ConflictError, match="cannot be undone"):
-            await g.resume()
-        refused.append(True)
+        await g.drain()
+        await g.resume()
+        states.append(g.status().node.state)
 
-    refused = []
+    states = []
     monkeypatch.setattr("mpreg_node.api.node.finish", finish)
     async with node("g", "global", "us") as g:
         pass
-    assert refused
+    await g.resume()  # as in the `finally` of a task that outlives the node
+    assert states == ["draining"]

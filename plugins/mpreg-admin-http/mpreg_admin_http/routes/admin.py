@@ -9,7 +9,7 @@ from mpreg_admin_http.asgi.call import Call
 from mpreg_admin_http.asgi.route import AnyRoute, Route
 from mpreg_admin_http.asgi.rules import BUILT_IN_ONLY
 from mpreg_admin_http.messages import DrainAnswer, Input, Name, Nothing, StateAnswer
-from mpreg_core import Reloaded
+from mpreg_core import ConflictError, Reloaded
 
 
 class ForceLeaveBody(Input, frozen=True):
@@ -34,7 +34,12 @@ async def remaining(call: Call[Nothing, Nothing]) -> DrainAnswer:
 
 
 async def resume(call: Call[Nothing, Nothing]) -> StateAnswer:
-    return await _launched(call, call.node.resume)
+    async def undo_drain() -> None:
+        await call.node.resume()
+        if (node := call.node.status().node).state == "draining":
+            raise ConflictError("a shutdown cannot be undone: start the node again when it has ended", where=node.id)
+
+    return await _launched(call, undo_drain)
 
 
 async def shutdown(call: Call[Nothing, Nothing]) -> StateAnswer:

@@ -89,7 +89,6 @@ from mpreg_core.contracts.events import (
 )
 from mpreg_core.contracts.router import Policy
 from mpreg_core.errors import (
-    ConflictError,
     InvalidInputError,
     MpregError,
     NotFoundError,
@@ -267,9 +266,8 @@ class RunningNode(Federation, NodeApi):
         return remaining(self._driver)
 
     async def resume(self) -> None:
-        if self.is_closing:  # `stopping` is only a request, which a program that embeds the node may ignore
-            raise ConflictError("a shutdown cannot be undone: start the node again when it has ended", where=self.name)
-        self._driver.carry_out(self._driver.core.resume(clock.now_ns()))
+        if not self.is_closing:  # `stopping` is only a request, which a program that embeds the node may ignore
+            self._driver.carry_out(self._driver.core.resume(clock.now_ns()))
 
     async def shutdown(self) -> None:
         """See `NodeApi`. The owner of the node waits on `stopping`."""

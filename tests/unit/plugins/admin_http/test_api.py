@@ -380,6 +380,11 @@ def test_network_coordinates_are_shown_in_milliseconds(node, client):
     assert list(member["network"].values()) == [[1.5, -2.0, 0.0], 0.25, 0.3]
 
 
+def test_a_drain_that_goes_on_is_not_reported_as_undone(node, client):
+    node.resume = node.drain
+    assert client.post("/admin/resume").json()["error"]["code"] == "conflict"
+
+
 def test_a_command_that_fails_at_once_is_an_error(node, client, caplog):
     node.fail_with = NoQuorumError("2 of 5")
     assert client.post("/admin/resume").json()["error"]["code"] == "no_quorum"
