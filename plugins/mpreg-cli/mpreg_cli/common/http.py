@@ -43,7 +43,11 @@ _CHECK_URL = "check that --api or MPREG_API has the node's listen_port and the r
 
 
 class Refused(Exception):
-    """The node responded with an error."""
+    """The node responded with an error. `code` is its code, if the whole response was that error."""
+
+    def __init__(self, text: str, code: str = "") -> None:
+        super().__init__(text)
+        self.code = code
 
 
 class Unreachable(Exception):
@@ -196,7 +200,8 @@ class NodeHttp:
         if response.status_code in (401, 403):
             self._source.require_identity()
         try:
-            return Refused(error_text(json.loads(response.content)["error"]))
+            error = json.loads(response.content)["error"]
+            return Refused(error_text(error), error["code"])
         except ValueError, KeyError, TypeError:
             return self._odd(response)
 

@@ -52,11 +52,13 @@ def command(
         sure(f"Restore {copy.pool} to the backup of {copy.taken}? All newer data is lost.", yes=yes)
         with waiting(f"restoring {copy.pool}"):
             try:
-                _restore(node, backup)
-            except BaseException:
-                say(f"mpreg: {copy.pool} may now have only part of the backup: run the same command again")
+                epoch = _restore(node, backup)
+            except BaseException as error:
+                if not (isinstance(error, Refused) and error.code == "conflict"):
+                    say(f"mpreg: {copy.pool} may now have only part of the backup: run the same command again")
                 raise
             others = _wait(node, copy.pool)
+            _step(node, copy.pool, "put", epoch=epoch)  # it is refused if another restore has replaced this one
     jobs = f" and {copy.jobs} jobs" if copy.jobs else ""
     say(f"mpreg: {copy.pool} is restored to the backup of {copy.taken}, with {copy.total} keys{jobs}")
     failed = [name for name, why in others.items() if why == "failed"]
@@ -130,10 +132,13 @@ def _other_bindings(answer: Answer) -> set[tuple[str, str]]:
     return {(queue, pattern) for queue, pattern in answer.get("other_bindings", ())}
 
 
-def _restore(node: NodeHttp, backup: CheckedBackup) -> None:
-    """Run the restore. Keys that have a decision in the pool but none in the backup are written again after `end`."""
+def _restore(node: NodeHttp, backup: CheckedBackup) -> int:
+    """Run the restore, and return its epoch.
+
+    Keys that have a decision in the pool but none in the backup are written again after `end`.
+    """
     step = partial(_step, node, backup.copy.pool)
-    epoch = step("begin")["epoch"]
+    epoch: int = step("begin")["epoch"]
     missed = [part for part in backup.parts("keys") if step("put", epoch=epoch, **part)["missed"]]
     described = {name: it for name, it in backup.header.items() if name in ("taken", "node", "security")}
     step("end", epoch=epoch, source=described | {"sha256": backup.copy.sha256})
@@ -141,6 +146,7 @@ def _restore(node: NodeHttp, backup: CheckedBackup) -> None:
         step("put", epoch=epoch, **part)
     for part in backup.parts("jobs"):
         step("jobs", **part)
+    return epoch
 
 
 def _diverged(node: NodeHttp, pool: str) -> dict[str, str]:

@@ -11,10 +11,10 @@ from typing import TypeAlias
 
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope
-from mpreg_core.errors import InvalidInputError
+from mpreg_core.errors import ConflictError, InvalidInputError
 from mpreg_node.crdt.clock import Stamp, stamp_ms
 from mpreg_node.crdt.history import Change
-from mpreg_node.crdt.keys import FullKey, read_path
+from mpreg_node.crdt.keys import FullKey, full_key, read_path
 from mpreg_node.crdt.registers import Decision
 from mpreg_node.crdt.restore import PRESENT, RESTORED, epoch_above, mark, moved
 from mpreg_node.crdt.store import StateStore
@@ -75,8 +75,9 @@ class Copies:
         """Restore a part of a backup. Return the written keys, and the number of deferred ones.
 
         A key that holds a decision, while the copy has none, waits for `end`. Raises `InvalidInputError` if the copy
-        is of another pool, `ProtocolError` if it has no versions, and as `StateStore.merge`.
+        is of another pool, `ProtocolError` if it has no versions, and as `StateStore.merge` and `end`.
         """
+        self._refuse_replaced(pool, epoch)
         store, written, missed = self._store, list[tuple[FullKey, Change | None]](), 0
         for scope, path, payload in part:
             full = _read(scope, path)
@@ -93,9 +94,20 @@ class Copies:
         return written, missed
 
     def end(self, pool: str, epoch: Stamp, source: Json, wall_ms: int, node: str = "") -> WrittenKeys:
-        """Finish a restore: versions of earlier epochs no longer count in the pool. `source` describes the backup."""
+        """Finish a restore: versions of earlier epochs no longer count in the pool. `source` describes the backup.
+
+        Raises `ConflictError` if a later restore has finished.
+        """
+        self._refuse_replaced(pool, epoch)
         marks = [mark(scope, domain, epoch, source, node) for scope, domain in _domains(pool)]
         return [(full, self._store.merge(full, payload, wall_ms=wall_ms)) for full, payload in marks]
+
+    def _refuse_replaced(self, pool: str, epoch: Stamp) -> None:
+        for scope, domain in _domains(pool):
+            payload = self._store.payload(full_key(scope, domain, RESTORED))
+            if payload and decode(payload).epoch > epoch:
+                message = f"a later restore has replaced this one: the key {RESTORED} names the backup that counts"
+                raise ConflictError(message, where=pool)
 
 
 def _parts(found: EncodedKeys) -> Iterator[list[CopyEntry]]:

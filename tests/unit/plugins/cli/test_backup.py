@@ -9,6 +9,8 @@ from pathlib import Path
 import httpx2
 import pytest
 
+from mpreg_cli.operate import restore
+
 POOL = "local:hub"
 
 
@@ -216,6 +218,24 @@ def test_a_restore_says_first_who_is_away_and_that_no_majority_answers(ask, copy
     restored = ask("restore", str(copy), "--yes")
     assert restored.exit_code == 0
     assert "unreachable members restore the backup when they return: b, c" in restored.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("after", ["begin", "put", "end"])
+def test_a_restore_that_another_one_replaces_says_so(ask, copy, monkeypatch, after):
+    def step(node, pool, name, **more):
+        answer = real_step(node, pool, name, **more)
+        if name == after:
+            monkeypatch.setattr(restore, "_step", real_step)
+            real_step(node, pool, "end", epoch=real_step(node, pool, "begin")["epoch"] + 1, source="another")
+        return answer
+
+    real_step = restore._step
+    monkeypatch.setattr(restore, "_step", step)
+    replaced = ask("restore", str(copy), "--yes")
+    assert (replaced.exit_code, value_of(ask, "mpreg.restored")) == (1, "another")
+    assert "a later restore has replaced this one" in replaced.stderr
+    assert "again" not in replaced.stderr
 
 
 def others_of(found):
