@@ -84,17 +84,24 @@ def plan_of(
     services: bool = True,
     record: SecurityRecord = EMPTY,
     checks_disk: bool = True,
+    loaded: Plan | None = None,
 ) -> Plan:
     """Decide what the node runs. `specs` are `--plugins` flags, `backend` is asyncio or trio.
+
+    `loaded` is a running plan of the same file. Its certificates stay in use if their files cannot be read now, unless
+    the gossip keys have changed, from which further certificates are derived.
 
     Raises `ConfigProblems` with all that is wrong; `StorageError` if the data directory cannot be used.
     """
     written, config = config, overlay(config, record, clock.wall_ms())
     problems: list[Problem] = []
     tried = partial(_collect_problems, config, problems)
-    tls = tried(lambda: certificates_of(config))
+    loaded_tls, loaded_issuer = None, None
+    if loaded is not None and loaded.config.security.gossip_keys == config.security.gossip_keys:
+        loaded_tls, loaded_issuer = loaded.tls, loaded.issuer
+    tls = tried(lambda: _or_loaded(partial(certificates_of, config), loaded_tls))
     no_issuer = _missing_issuer(config)
-    issuer = None if no_issuer else tried(lambda: _issuer(config))
+    issuer = None if no_issuer else tried(lambda: _or_loaded(partial(_issuer, config), loaded_issuer))
     authenticator = tried(lambda: authenticator_of(config, plugins))
     service_plan = _service_plan(config, plugins, backend)
     tried(lambda: _check_host(config))
@@ -160,6 +167,15 @@ def _collect_problems[ResultT](
     except ConfigError as error:
         problems.append(problem_at(tuple(error.where.split(".")), error.message, config.origins))
     return None
+
+
+def _or_loaded[T](load: Callable[[], T | None], loaded: T | None) -> T | None:
+    try:
+        return load()
+    except ConfigError:
+        if loaded is None:
+            raise
+        return loaded
 
 
 def _missing_issuer(config: NodeConfig) -> list[Problem]:

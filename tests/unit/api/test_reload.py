@@ -3,13 +3,14 @@
 import json
 import logging
 from secrets import token_hex
+from unittest.mock import Mock
 
 import pytest
 from free_ports import free_ports
 from msgspec import structs
 from real_nodes import until
 
-from mpreg_core import InvalidInputError
+from mpreg_core import InvalidInputError, StorageError
 from mpreg_core.api.node import Reloaded
 from mpreg_node import ConfigProblems, Node, load_config
 from mpreg_node.api.reload import FIXED
@@ -104,6 +105,15 @@ async def test_a_limit_of_proposals_above_that_of_the_engine_is_reported(node):
         for limit, waits in ((2, {}), (5, {}), (6, reported), (None, reported), (5, {})):
             file.sections = {"memory": {"max_consensus_proposals": limit}}
             assert await g.reload() == Reloaded(["memory.max_consensus_proposals"], waits)
+
+
+@pytest.mark.slow
+async def test_a_reload_applies_at_a_node_that_cannot_write(node, monkeypatch):
+    file = File(node, "g", "global", "us")
+    async with file.runner as g:
+        monkeypatch.setattr("mpreg_node.plan.JournalWriter.check", Mock(side_effect=StorageError("read-only")))
+        file.sections = {"node": {"drain_timeout": 7.0}}
+        assert (await g.reload()).changed == ["node.drain_timeout"]
 
 
 @pytest.mark.slow

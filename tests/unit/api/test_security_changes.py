@@ -229,6 +229,15 @@ async def test_a_revocation_counts_at_a_node_that_cannot_write(tree, monkeypatch
         assert "a restart would lose" in str(await tree.changes().status())
 
 
+@pytest.mark.parametrize("file", ["g.key", "revoked.pem"])
+async def test_a_revocation_counts_at_a_node_whose_certificate_files_are_broken(tree, file):
+    async with tree:
+        await tree.start("g")
+        (tree.folder / file).write_text("")
+        await tree.changes().revoke_tokens("sub ann")
+        assert (tree.accepts("g", tree.token("ann")), tree.accepts("g", tree.token("bob"))) == (False, True)
+
+
 async def test_no_secret_passes_through_a_kernel_or_into_a_journal_or_a_log(tree, caplog, monkeypatch):
     from mpreg_node.features.node_core import NodeCore
 

@@ -156,7 +156,7 @@ class Node:
     async def _start(self) -> RunningNode:
         self._backend = "trio" if running_asyncio_loop() is None else "asyncio"
         self._security = Replica(self._config.node, self._apply_security_record)
-        plan = self._plan = self._planned(self._config)
+        plan = self._plan = self._planned(self._config, is_start=True)
         self._refuse_revoked()
         self._exit.callback(plan.journal.release)  # the start may fail before the driver runs
         driver, listen = assemble(plan, self._plugins, self._on_occurrences, seed=self._seed)
@@ -356,16 +356,18 @@ class Node:
     def _grace_left_s(self) -> float:
         return max(self.grace_s, self._unused_s)
 
-    def _planned(self, config: NodeConfig, *, checks_disk: bool = True) -> Plan:
+    def _planned(self, config: NodeConfig, *, is_start: bool = False, loaded: Plan | None = None) -> Plan:
+        """A failing disk must not keep a running node from applying a new secret or a revocation."""
+        checks_disk = is_start or config.node.data_dir != self._config.node.data_dir
         return plan_of(
             config, self._plugins, self._specs, backend=self._backend, services=self._services,
-            record=self._security.record, checks_disk=checks_disk,
+            record=self._security.record, checks_disk=checks_disk, loaded=loaded,
         )  # fmt: skip
 
     def _apply_security_record(self) -> None:
         assert self._node is not None
         self._refuse_revoked()
-        after = self._planned(self._config, checks_disk=False)  # a revocation counts even if it cannot be stored
+        after = self._planned(self._config, loaded=self._plan)
         self._apply(replace(after, at_next_start=self._plan.at_next_start), self._node.waits)
 
     def _refuse_revoked(self) -> None:
