@@ -108,6 +108,12 @@ def test_a_join_puts_no_secrets_into_the_directory_of_another_user(join, monkeyp
     assert (join("theirs").exit_code, os.path.samestat(before, out.stat())) == (0, False)
 
 
+def test_a_directory_that_cannot_be_replaced_is_refused_before_the_token_is_spent(join, monkeypatch):
+    Path("theirs/lost+found").mkdir(parents=True)
+    monkeypatch.setattr("os.geteuid", lambda: Path("theirs").stat().st_uid + 1)
+    assert "theirs has files" in join("theirs").stderr
+
+
 def test_a_join_replaces_an_empty_directory_that_it_may_not_write(join, monkeypatch):
     (out := Path("locked")).mkdir(0o555)
     before = out.stat()

@@ -28,8 +28,10 @@ WHOLE = f"{SCRATCH}whole"
 
 
 def is_unused(path: Path) -> bool:
-    """True if a directory is missing, or has only what a killed run or `mkfs` has left."""
-    return not path.exists() or all(it.name.startswith(SCRATCH) or it.name == "lost+found" for it in path.iterdir())
+    """True if a directory is missing or empty. One that is kept may have what a killed run or `mkfs` has left."""
+    names = [it.name for it in path.iterdir()] if path.exists() else []
+    has_only_leftovers = all(it.startswith(SCRATCH) or it == "lost+found" for it in names)
+    return not names or (has_only_leftovers and _is_filled_in_place(path))
 
 
 def _is_filled_in_place(path: Path) -> bool:
