@@ -80,6 +80,8 @@ def run(
     from mpreg_node.plugins.discovery import load_plugins
 
     check_backend(backend)
+    has_terminal = sys.stderr.isatty()
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})  # an early reload must not end the process
     gc.disable()  # until the node is ready: imports create little garbage
     try:
         raise_file_limit()
@@ -90,7 +92,7 @@ def run(
         import anyio
 
         loop = {"use_uvloop": True} if backend == "asyncio" and has_uvloop() else {}
-        return anyio.run(_main, config, read, plugins, specs, backend=backend, backend_options=loop)
+        return anyio.run(_main, config, read, plugins, specs, has_terminal, backend=backend, backend_options=loop)
     except (ConfigError, PluginError, StorageError) as error:  # a restart alone does not help
         say(f"mpreg: {error}")
         return REFUSED
@@ -99,6 +101,7 @@ def run(
         return NO
     finally:
         gc.enable()
+        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
 
 
 def write_log(config: "NodeConfig") -> None:
@@ -131,7 +134,11 @@ def has_uvloop() -> bool:
 
 
 async def _main(
-    config: "NodeConfig", read: "Callable[[], NodeConfig]", plugins: "Plugins", specs: tuple[str, ...]
+    config: "NodeConfig",
+    read: "Callable[[], NodeConfig]",
+    plugins: "Plugins",
+    specs: tuple[str, ...],
+    has_terminal: bool,
 ) -> int:
     import anyio
 
@@ -140,8 +147,8 @@ async def _main(
 
     log = logging.getLogger("mpreg.run")
     runner = Node(config, plugins=plugins, specs=specs, services=True, read=read, write_log=write_log)
-    has_terminal = sys.stderr.isatty()
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGHUP})
         async with runner:
             gc.freeze()  # no later collection looks at these modules again, which would pause the node for 50 ms
             gc.set_threshold(GARBAGE_MIN)

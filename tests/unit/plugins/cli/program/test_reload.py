@@ -72,6 +72,20 @@ def test_a_node_reads_its_configuration_again(file, cli):
             process.kill()
 
 
+def test_a_signal_during_the_start_reloads_the_node_once_it_runs(file):
+    os.mkfifo(pipe := file.with_name("pipe.yaml"))
+    with subprocess.Popen(command(pipe), stderr=subprocess.PIPE, text=True) as process:
+        try:
+            with pipe.open("w") as opened:  # the node now reads its configuration
+                process.send_signal(signal.SIGHUP)
+                opened.write(file.read_text())
+                write(file, fanout=5)
+                file.replace(pipe)
+            assert any("changed: gossip.fanout" in line for line in process.stderr)
+        finally:
+            process.kill()
+
+
 def test_a_node_outlives_an_internal_error_of_a_reload(file):
     broken = "import mpreg_node, runpy; mpreg_node.Node.reload = None; runpy.run_module('mpreg_cli', None, '__main__')"
     with subprocess.Popen([sys.executable, "-c", broken, *command(file)[3:]], stderr=subprocess.PIPE) as process:
