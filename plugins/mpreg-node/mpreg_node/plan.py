@@ -29,7 +29,7 @@ from mpreg_node.plugins.registry import Plugins
 from mpreg_node.plugins.resolve import Resolved, resolve, resolve_sockets
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.addresses import is_assigned, loopback
-from mpreg_node.security.certificates import Certificates, certificates_of, own_certificate
+from mpreg_node.security.certificates import Certificates, certificates_of, keys_behind, own_certificate
 from mpreg_node.security.methods import authenticator_of
 from mpreg_node.security.overlay import overlay
 from mpreg_node.security.record import EMPTY, Issuer, SecurityRecord
@@ -88,21 +88,21 @@ def plan_of(
 ) -> Plan:
     """Decide what the node runs. `specs` are `--plugins` flags, `backend` is asyncio or trio.
 
-    `loaded` is a running plan of the same file. Its certificates stay in use if their files cannot be read now, unless
-    the gossip keys have changed, from which further certificates are derived.
+    `loaded` is a running plan of the same file. What it has read of the files for tokens is taken over. Its
+    certificates stay in use if their files cannot be read now, unless they are derived from keys that have changed.
 
     Raises `ConfigProblems` with all that is wrong; `StorageError` if the data directory cannot be used.
     """
     written, config = config, overlay(config, record, clock.wall_ms())
     problems: list[Problem] = []
     tried = partial(_collect_problems, config, problems)
-    loaded_tls, loaded_issuer = None, None
-    if loaded is not None and loaded.config.security.gossip_keys == config.security.gossip_keys:
-        loaded_tls, loaded_issuer = loaded.tls, loaded.issuer
+    loaded_tls = loaded.tls if loaded and keys_behind(loaded.config.security) == keys_behind(config.security) else None
     tls = tried(lambda: _or_loaded(partial(certificates_of, config), loaded_tls))
     no_issuer = _missing_issuer(config)
-    issuer = None if no_issuer else tried(lambda: _or_loaded(partial(_issuer, config), loaded_issuer))
-    authenticator = tried(lambda: authenticator_of(config, plugins))
+    issuer = (
+        None if no_issuer else tried(lambda: _or_loaded(partial(_issuer, config), loaded.issuer if loaded else None))
+    )
+    authenticator = tried(lambda: authenticator_of(config, plugins, loaded.authenticator if loaded else None))
     service_plan = _service_plan(config, plugins, backend)
     tried(lambda: _check_host(config))
     if is_traced(config):

@@ -1,6 +1,7 @@
 """Replicated security changes and renewals between real nodes. `integration/test_a_year.py` has the commands."""
 
 import base64
+import json
 import os
 import shutil
 import ssl
@@ -13,6 +14,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
+from joserfc import jwt
+from joserfc.jwk import ECKey
 from real_nodes import lasting_ports, port_of, until
 
 from mpreg_cli.operate.security.authority import renew, write
@@ -236,6 +239,36 @@ async def test_a_revocation_counts_at_a_node_whose_certificate_files_are_broken(
         (tree.folder / file).write_text("")
         await tree.changes().revoke_tokens("sub ann")
         assert (tree.accepts("g", tree.token("ann")), tree.accepts("g", tree.token("bob"))) == (False, True)
+
+
+async def test_gossip_keys_rotate_at_a_node_whose_certificate_files_are_broken(tree):
+    async with tree:
+        await tree.start("g")
+        (tree.folder / "g.key").write_text("")
+        key, progress = await tree.rotate("gossip_keys")
+        assert (progress.finished, tree.security("g").gossip_keys) == (True, (key,))
+
+
+@pytest.mark.parametrize("broken", ["keys_file", "revoked_file"])
+async def test_revocations_and_secrets_change_at_a_node_whose_token_files_are_broken(tree, broken):
+    key, files = ECKey.generate_key(auto_kid=True), {it: tree.folder / it for it in ("keys_file", "revoked_file")}
+    files["keys_file"].write_text(json.dumps({"keys": [key.as_dict(private=False)]}))
+    files["revoked_file"].write_text("sub eve\n")
+    claims = {"iss": "mpreg-federation", "aud": "mpreg", "sub": "joe", "role": "viewer", "exp": int(time.time()) + 600}
+    async with tree:
+        await tree.start("g", authentication={"secret_key": SECRET} | {name: str(it) for name, it in files.items()})
+        tokens = {name: tree.token(name) for name in ("ann", "bob", "eve")}
+        tokens["joe"] = jwt.encode({"alg": "ES256", "kid": key.kid}, claims, key)
+
+        def accepted():
+            return [name for name, token in tokens.items() if tree.accepts("g", token)]
+
+        files[broken].write_text("{")
+        await tree.changes().revoke_tokens("sub ann")
+        assert accepted() == ["bob", "joe"]
+        await tree.rotate("token_secrets")
+        assert accepted() == ["joe"]
+        assert str(files[broken]) in str(tree.api["g"].plan.authenticator.problems(int(time.time() * 1000)))
 
 
 async def test_no_secret_passes_through_a_kernel_or_into_a_journal_or_a_log(tree, caplog, monkeypatch):

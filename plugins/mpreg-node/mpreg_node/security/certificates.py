@@ -5,7 +5,7 @@ import logging
 from mpreg_client.connection.files import Version, version_of
 from mpreg_core.errors import ConfigError
 from mpreg_core.units import MS_PER_S
-from mpreg_node.config.model import NodeConfig
+from mpreg_node.config.model import NodeConfig, SecuritySection
 from mpreg_node.features.probes.health import Certificate
 from mpreg_node.security.pem_certificates import Certificates as Certificates
 from mpreg_node.security.pem_certificates import check_own
@@ -33,13 +33,18 @@ def certificates_of(config: NodeConfig) -> Certificates | None:
             made = Certificates(file, file, security.ca_file, federation, security.crl_file)
     else:
         return None
-    if security.gossip_keys and (security.tls_optional or not security.tls_enabled):
+    if keys_behind(security):
         from mpreg_node.security.derived_certificates import authorities_pem
 
         made.trust(authorities_pem(security.keys()))
     made.version, made.optional = version, security.takes_plain
     made.plain_clients = security.tls_optional or not security.tls_enabled
     return made
+
+
+def keys_behind(security: SecuritySection) -> tuple[str, ...]:
+    """Return the gossip keys from which trusted certificates are derived."""
+    return security.gossip_keys if security.tls_optional or not security.tls_enabled else ()
 
 
 def renew(tls: Certificates, config: NodeConfig) -> None:

@@ -18,7 +18,7 @@ from joserfc.errors import BadSignatureError, ExpiredTokenError, InvalidKeyIdErr
 from joserfc.jwk import GuestProtocol, Key, KeySet, OctKey
 from joserfc.jws import JWSRegistry
 
-from mpreg_client.connection.files import version_of
+from mpreg_client.connection.files import Version, version_of
 from mpreg_core.api.identity import ROLES, Identity, Role, overdue_ms
 from mpreg_core.errors import ConfigError, ForbiddenError, UnauthenticatedError, UnavailableError
 from mpreg_node.access.authorization import built_in_role
@@ -60,7 +60,7 @@ class Tokens:
 
     `roles_claim` names other claims with roles. `provider` has public keys beside those in `keys_file`.
     `with_grants` are the names of the other roles that the node knows. `previous_secrets` verify tokens, and sign
-    none. `revoked` has entries beside those in `revoked_file`.
+    none. `revoked` has entries beside those in `revoked_file`. What `loaded` has read of the same files is taken over.
     """
 
     def __init__(
@@ -79,6 +79,7 @@ class Tokens:
         with_grants: Collection[str] = (),
         previous_secrets: Sequence[str] = (),
         revoked: Collection[str] = (),
+        loaded: Tokens | None = None,
     ) -> None:
         self._with_grants = frozenset(with_grants)
         self._issuer = issuer
@@ -102,9 +103,10 @@ class Tokens:
         self._known: dict[str, Identity] = {}
         self._keys_file = keys_file
         self._looked_ms = 0
-        self._version = version_of(keys_file)
-        self._public, self._keys_error = public_keys(keys_file), ""
-        self.revoked = RevokedCallers(revoked_file, revoked)
+        self._version: Version = loaded._version if loaded is not None else version_of(keys_file)
+        self._public: KeySet = loaded._public if loaded is not None else public_keys(keys_file)
+        self._keys_error: str = loaded._keys_error if loaded is not None else ""
+        self.revoked: RevokedCallers = RevokedCallers(revoked_file, revoked, loaded.revoked if loaded else None)
 
     def _read_again(self, wall_ms: int) -> None:
         """If a file has changed, use it. Looks once a second.

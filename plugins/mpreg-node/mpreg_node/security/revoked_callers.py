@@ -4,8 +4,9 @@ import hashlib
 import logging
 from collections.abc import Iterable
 
-from mpreg_client.connection.files import version_of
+from mpreg_client.connection.files import Version, version_of
 from mpreg_core.api.identity import Identity
+from mpreg_core.errors import ConfigError
 from mpreg_node.security.token_files import read_revocations, revocations
 
 logger = logging.getLogger("mpreg.tokens")
@@ -14,16 +15,17 @@ logger = logging.getLogger("mpreg.tokens")
 class RevokedCallers:
     """The union of a file's entries and the `listed` ones. Raises `ConfigError` if the file is invalid.
 
-    `digest` changes with the entries. `errors` are those of the file.
+    `digest` changes with the entries. `errors` are those of the file. What `loaded` has read of the same file is
+    taken over, so that an error in the file cannot hold up other entries.
     """
 
-    def __init__(self, file: str | None, listed: Iterable[str]) -> None:
+    def __init__(self, file: str | None, listed: Iterable[str], loaded: RevokedCallers | None = None) -> None:
         self._file = file
         self._listed = frozenset((kind, name) for kind, _, name in (entry.partition(" ") for entry in listed))
-        self._version = version_of(file)
-        self._use(revocations(file))
-        self.errors = read_revocations(file)[1]
-        for each in self.errors:
+        self._version: Version = loaded._version if loaded is not None else version_of(file)
+        self._use(loaded._of_file if loaded is not None else revocations(file))
+        self.errors: list[ConfigError] = loaded.errors if loaded is not None else read_revocations(file)[1]
+        for each in self.errors if loaded is None else ():
             logger.warning("a revocation may have no effect: %s", each, extra={"event": "TokenFileRefused"})
 
     def __contains__(self, identity: Identity) -> bool:
@@ -36,10 +38,10 @@ class RevokedCallers:
             return
         self._version = version
         found, self.errors = read_revocations(self._file)
-        self._use(found | self._entries if self.errors else found)
+        self._use(found | self._of_file if self.errors else found)
         for each in self.errors:
             logger.error("a file has changed and was not fully loaded: %s", each, extra={"event": "TokenFileRefused"})
 
     def _use(self, entries: frozenset[tuple[str, str]]) -> None:
-        self._entries = entries | self._listed
+        self._of_file, self._entries = entries, entries | self._listed
         self.digest = hashlib.sha256(ascii(sorted(self._entries)).encode()).hexdigest()

@@ -29,8 +29,11 @@ class FileAuthenticator(Authenticator, Protocol):
         """The errors in these files and fetches."""
 
 
-def tokens_of(config: NodeConfig) -> "Tokens | None":
-    """Checks and issues tokens, as configured. None if callers need no token. Raises `ConfigError`."""
+def tokens_of(config: NodeConfig, *, loaded: "Tokens | None" = None) -> "Tokens | None":
+    """Checks and issues tokens, as configured. None if callers need no token. Raises `ConfigError`.
+
+    What `loaded` has read of the same `keys_file` and `revoked_file` is taken over.
+    """
     settings, authorization = config.security.authentication, config.security.authorization
     if settings is None or settings.method != "jwt":
         return None
@@ -60,6 +63,7 @@ def tokens_of(config: NodeConfig) -> "Tokens | None":
         with_grants=authorization.roles if authorization is not None else (),
         previous_secrets=settings.previous_secret_keys,
         revoked=settings.revoked,
+        loaded=loaded,
     )
 
 

@@ -23,6 +23,7 @@ from mpreg_node.api.security.roster import Visit
 from mpreg_node.config.model import AuthorizationSection, SecuritySection
 from mpreg_node.runtime import clock
 from mpreg_node.security import keyring
+from mpreg_node.security.certificates import keys_behind
 from mpreg_node.security.overlay import secrets_of, with_roles
 from mpreg_node.security.record import EMPTY, Revocation, RingName, Roles, SecurityRecord
 from mpreg_node.security.roles import authorization_of
@@ -154,7 +155,7 @@ class Changes:
         secret, security = self._ring(ring).get(fingerprint), self._node.plan.config.security
         if secret is None or not secret.is_valid(clock.wall_ms()):
             raise ConflictError("this rotation has not begun here, or a later one has replaced it: begin again")
-        admits_nodes = ring == "gossip_keys" and (security.tls_optional or not security.tls_enabled)
+        admits_nodes = ring == "gossip_keys" and bool(keys_behind(security))
         overlap_ms = round(overlap_s * MS_PER_S) if ring == "token_secrets" else 0
         steps: tuple[Callable[[], keyring.Keyring], ...] = (
             lambda: keyring.use(self._ring(ring), fingerprint),
