@@ -58,7 +58,7 @@ def command(
                     say(f"mpreg: {copy.pool} may now have only part of the backup: run the same command again")
                 raise
             others = _wait(node, copy.pool)
-            _step(node, copy.pool, "put", epoch=epoch)  # it is refused if another restore has replaced this one
+            _step(node, copy.pool, "put", epoch=epoch)  # it is refused if another restore has replaced any key
     jobs = f" and {copy.jobs} jobs" if copy.jobs else ""
     say(f"mpreg: {copy.pool} is restored to the backup of {copy.taken}, with {copy.total} keys{jobs}")
     failed = [name for name, why in others.items() if why == "failed"]

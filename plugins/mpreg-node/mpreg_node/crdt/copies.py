@@ -37,6 +37,7 @@ class Copies:
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
+        self._latest: dict[str, Stamp] = {}  # by pool: the highest epoch in which a restore has written keys
 
     def held(self, pool: str) -> EncodedKeys:
         """Return a single-use snapshot of all keys of a pool."""
@@ -91,12 +92,18 @@ class Copies:
                 written.append((full, change))
             else:
                 missed += 1
+        if written:
+            self.on_written(pool, epoch)
         return written, missed
+
+    def on_written(self, pool: str, epoch: Stamp) -> None:
+        """Note that a restore, here or at another member, has written keys."""
+        self._latest[pool] = max(epoch, self._latest.get(pool, 0))
 
     def end(self, pool: str, epoch: Stamp, source: Json, wall_ms: int, node: str = "") -> WrittenKeys:
         """Finish a restore: versions of earlier epochs no longer count in the pool. `source` describes the backup.
 
-        Raises `ConflictError` if a later restore has finished.
+        Raises `ConflictError` if a later restore has finished, or has written keys.
         """
         self._refuse_replaced(pool, epoch)
         marks = [mark(scope, domain, epoch, source, node) for scope, domain in _domains(pool)]
@@ -108,6 +115,10 @@ class Copies:
             if payload and decode(payload).epoch > epoch:
                 message = f"a later restore has replaced this one: the key {RESTORED} names the backup that counts"
                 raise ConflictError(message, where=pool)
+        latest = self._latest.get(pool, 0)
+        if latest > epoch and any(decode(payload).epoch == latest for _, payload in self.held(pool)):
+            message = "a later restore has replaced this one in part: unless that finishes, run either of them again"
+            raise ConflictError(message, where=pool)
 
 
 def _parts(found: EncodedKeys) -> Iterator[list[CopyEntry]]:

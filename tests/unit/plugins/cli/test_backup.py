@@ -10,6 +10,7 @@ import httpx2
 import pytest
 
 from mpreg_cli.operate import restore
+from mpreg_cli.operate.copyfile import open_checked
 
 POOL = "local:hub"
 
@@ -236,6 +237,25 @@ def test_a_restore_that_another_one_replaces_says_so(ask, copy, monkeypatch, aft
     assert (replaced.exit_code, value_of(ask, "mpreg.restored")) == (1, "another")
     assert "a later restore has replaced this one" in replaced.stderr
     assert "again" not in replaced.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("after", ["begin", "put", "end"])
+def test_a_restore_reports_the_keys_of_a_later_one_that_was_interrupted(ask, copy, monkeypatch, after):
+    def step(node, pool, name, **more):
+        answer = real_step(node, pool, name, **more)
+        if name == after:
+            monkeypatch.setattr(restore, "_step", real_step)
+            with open_checked(copy) as backup:
+                part = next(backup.parts("keys"))
+            real_step(node, pool, "put", epoch=real_step(node, pool, "begin")["epoch"] + 1, **part)
+        return answer
+
+    real_step = restore._step
+    monkeypatch.setattr(restore, "_step", step)
+    mixed = ask("restore", str(copy), "--yes")
+    assert (mixed.exit_code, "a later restore has replaced this one in part" in mixed.stderr) == (1, True)
+    assert ask("restore", str(copy), "--yes").exit_code == 0
 
 
 def others_of(found):
