@@ -28,6 +28,27 @@ LATE_S = 0.05
 """A signal that came just before an operator stopped the node is read within this time."""
 
 
+class EarlyHangup:
+    """Records a SIGHUP that would end the process before the node receives signals.
+
+    An ignored one stays ignored. A signal mask is not used, because the processes that plugins start would inherit it.
+    """
+
+    def __init__(self) -> None:
+        self.has_come, self.had_terminal = False, sys.stderr.isatty()
+        if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
+            with suppress(ValueError):  # only the main thread has signals
+                signal.signal(signal.SIGHUP, self._record)
+
+    def _record(self, *_: object) -> None:
+        self.has_come = True
+
+    def restore(self) -> None:
+        """Remove the handler, unless another one has replaced it."""
+        if signal.getsignal(signal.SIGHUP) == self._record:
+            signal.signal(signal.SIGHUP, signal.SIG_DFL)
+
+
 def command(
     config: Annotated[
         str | None, typer.Option(metavar="FILE", help="Configuration file. Default: MPREG_CONFIG_PATH.")
@@ -80,8 +101,7 @@ def run(
     from mpreg_node.plugins.discovery import load_plugins
 
     check_backend(backend)
-    has_terminal = sys.stderr.isatty()
-    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})  # an early reload must not end the process
+    early = EarlyHangup()
     gc.disable()  # until the node is ready: imports create little garbage
     try:
         raise_file_limit()
@@ -92,7 +112,7 @@ def run(
         import anyio
 
         loop = {"use_uvloop": True} if backend == "asyncio" and has_uvloop() else {}
-        return anyio.run(_main, config, read, plugins, specs, has_terminal, backend=backend, backend_options=loop)
+        return anyio.run(_main, config, read, plugins, specs, early, backend=backend, backend_options=loop)
     except (ConfigError, PluginError, StorageError) as error:  # a restart alone does not help
         say(f"mpreg: {error}")
         return REFUSED
@@ -101,7 +121,7 @@ def run(
         return NO
     finally:
         gc.enable()
-        signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+        early.restore()
 
 
 def write_log(config: "NodeConfig") -> None:
@@ -138,7 +158,7 @@ async def _main(
     read: "Callable[[], NodeConfig]",
     plugins: "Plugins",
     specs: tuple[str, ...],
-    has_terminal: bool,
+    early: EarlyHangup,
 ) -> int:
     import anyio
 
@@ -148,7 +168,9 @@ async def _main(
     log = logging.getLogger("mpreg.run")
     runner = Node(config, plugins=plugins, specs=specs, services=True, read=read, write_log=write_log)
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGHUP})
+        has_terminal = early.had_terminal if early.has_come else sys.stderr.isatty()
+        if early.has_come:
+            signal.raise_signal(signal.SIGHUP)
         async with runner:
             gc.freeze()  # no later collection looks at these modules again, which would pause the node for 50 ms
             gc.set_threshold(GARBAGE_MIN)

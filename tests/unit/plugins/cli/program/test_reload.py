@@ -8,9 +8,12 @@ import signal
 import socket
 import subprocess
 import sys
+from contextlib import suppress
 
 import httpx2
 import pytest
+from free_ports import free_ports
+from release_hubs import until
 
 pytestmark = pytest.mark.slow
 
@@ -84,6 +87,53 @@ def test_a_signal_during_the_start_reloads_the_node_once_it_runs(file):
             assert any("changed: gossip.fanout" in line for line in process.stderr)
         finally:
             process.kill()
+
+
+@pytest.mark.parametrize("launch", ["in the terminal", "in a session of its own", "ignoring SIGHUP"])
+def test_a_terminal_that_closes_during_the_start_stops_only_a_node_that_gets_its_signal(file, launch):
+    def fanout():
+        assert process.poll() is None
+        with suppress(httpx2.TransportError):
+            return httpx2.get(f"http://127.0.0.1:{port}/api/config", trust_env=False).json()["gossip"]["fanout"]
+
+    os.mkfifo(pipe := file.with_name("pipe.yaml"))
+    (terminal, stderr), port = pty.openpty(), free_ports(1)[0]
+    shell = ["sh", "-c", 'trap "" HUP; exec "$@"', "sh"] if launch == "ignoring SIGHUP" else []
+    with subprocess.Popen([*shell, *command(pipe), "--set", f"network.listen_port={port}"], stderr=stderr) as process:
+        try:
+            os.close(stderr)
+            with pipe.open("w") as opened:
+                os.close(terminal)
+                if launch != "in a session of its own":
+                    process.send_signal(signal.SIGHUP)
+                opened.write(file.read_text())
+            if launch == "in the terminal":
+                assert process.wait() == 0
+            else:
+                until(lambda: fanout() == 3, "the node serves")
+                write(file, fanout=5)
+                file.replace(pipe)
+                process.send_signal(signal.SIGHUP)
+                until(lambda: fanout() == 5, "the node has reloaded")
+        finally:
+            process.kill()
+
+
+def test_a_process_that_begins_during_the_start_gets_its_signals(file):
+    child = "import signal; print(signal.getsignal(1) == signal.SIG_DFL, signal.pthread_sigmask(signal.SIG_BLOCK, ()))"
+    spawns = f"lambda *_, **__: sys.exit(subprocess.call([sys.executable, '-c', {child!r}]))"
+    code = f"import mpreg_node, runpy, subprocess, sys; mpreg_node.load_config = {spawns}"
+    code += "; runpy.run_module('mpreg_cli', None, '__main__')"
+    assert subprocess.check_output([sys.executable, "-c", code, *command(file)[3:]], text=True) == "True set()\n"
+
+
+def test_a_signal_during_a_start_that_fails_leaves_its_exit_code(file):
+    os.mkfifo(pipe := file.with_name("pipe.yaml"))
+    with subprocess.Popen(command(pipe), stderr=subprocess.PIPE, text=True) as process:
+        with pipe.open("w") as opened:
+            process.send_signal(signal.SIGHUP)
+            opened.write("nonsense: 1")
+        assert ("unknown key" in process.stderr.read(), process.wait()) == (True, os.EX_CONFIG)
 
 
 def test_a_node_outlives_an_internal_error_of_a_reload(file):
