@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 import typer
 
+from mpreg_cli.operate.init.directory import new_directory
 from mpreg_cli.operate.join.pinned_hub import PinnedHub
 from mpreg_cli.operate.security.keys import new_key
 from mpreg_cli.operate.security.secrets_file import read_secrets, save_secret
@@ -106,6 +107,19 @@ def test_a_join_puts_no_secrets_into_the_directory_of_another_user(join, monkeyp
     before = out.stat()
     monkeypatch.setattr("os.geteuid", lambda: before.st_uid + 1)
     assert (join("theirs").exit_code, os.path.samestat(before, out.stat())) == (0, False)
+
+
+@pytest.mark.parametrize("is_prepared", [False, True])
+def test_a_second_run_leaves_the_files_that_the_first_is_writing(tmp_path, is_prepared):
+    out = tmp_path / "node"
+    if is_prepared:
+        out.mkdir()
+    with new_directory(out) as first:
+        (first / "node.key").touch()
+        with pytest.raises(TimeoutError), new_directory(out):
+            raise TimeoutError
+        (first / "node.yaml").touch()
+    assert sorted(it.name for it in out.iterdir()) == ["node.key", "node.yaml"]
 
 
 def test_a_directory_that_cannot_be_replaced_is_refused_before_the_token_is_spent(join, monkeypatch):

@@ -7,9 +7,12 @@ in a parent that only root may write. So the temporary directory is renamed to `
 Then its entries move up, and `finish` completes that after a crash.
 
 Scripts take a target that has any file for a finished one. So temporary files are beside it wherever that works.
+
+A run locks its temporary directory, so that no other run takes it for one that a killed run has left.
 """
 
 import errno
+import fcntl
 import glob
 import os
 import shutil
@@ -62,27 +65,49 @@ def new_directory(path: Path) -> Iterator[Path]:
     beside, inside = (path.parent, f".{path.name}."), (path, SCRATCH)
     for folder, prefix in (beside, inside):
         for left in folder.glob(f"{glob.escape(prefix)}{'?' * 8}.part"):  # a killed run has left secrets there
-            shutil.rmtree(left, ignore_errors=True)
+            with suppress(OSError), _locked(left, fcntl.LOCK_NB):
+                shutil.rmtree(left, ignore_errors=True)
     folder, prefix = inside if has_scratch_inside(path) else beside
     part = Path(tempfile.mkdtemp(".part", prefix, folder))
     try:
-        yield part
-        if _is_filled_in_place(path):
-            _commit(part, path)
-            finish(path)
-        else:
-            rename(part, path)
+        with _locked(part):
+            yield part
+            if _is_filled_in_place(path):
+                _commit(part, path)
+                _move_up(path)
+            else:
+                rename(part, path)
     finally:
         shutil.rmtree(part, ignore_errors=True)
 
 
 def finish(path: Path) -> None:
-    """Move up the entries of a committed write, if there is one. The configuration is last: no node starts before."""
-    whole = path / WHOLE
-    if whole.is_dir(follow_symlinks=False):
-        for entry in sorted(whole.iterdir(), key=lambda it: it.name == CONFIG):
-            rename(entry, path / entry.name)
-        whole.rmdir()
+    """Complete a committed write, if there is one, or wait for the run that is completing it."""
+    if (path / WHOLE).is_dir(follow_symlinks=False):
+        with suppress(FileNotFoundError), _locked(path / WHOLE):
+            _move_up(path)
+
+
+@contextmanager
+def _locked(folder: Path, flags: int = 0) -> Iterator[None]:
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | flags)
+        except BlockingIOError:
+            raise
+        except OSError:  # the file system has no locks
+            pass
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _move_up(path: Path) -> None:
+    """The configuration is last: no node starts before."""
+    for entry in sorted((path / WHOLE).iterdir(), key=lambda it: it.name == CONFIG):
+        rename(entry, path / entry.name)
+    (path / WHOLE).rmdir()
 
 
 def _commit(part: Path, path: Path) -> None:
