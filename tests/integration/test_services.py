@@ -136,8 +136,15 @@ def test_three_instances_share_the_requests_until_one_is_sick(federation, kind, 
 
             sick = instances[0]
             sick.status, sick.delay_s = 500 if sickness == "raises" else 200, DELAYS_S[sickness]
+            found = None
+
+            async def ask_until_found():
+                """An ejection needs a time-out after the peers' replies, and a silent instance first loses turns."""
+                while found is None:
+                    await ask(far, service, 200)
+
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(ask, far, service, 200)
+                tasks.start_soon(ask_until_found)
                 found = await listed(far, service, lambda it: it.available == 2)
             calls, outcomes = await measure(far, service, 200, instances, sick)
             print(f"{service}: shares {[round(share, 2) for share in shares]}, then calls {calls}, {dict(outcomes)}")
