@@ -125,7 +125,7 @@ FAILED_WITH_DISTANCE = (
     (472819565, "raft"),  # a deregistration removed the mirror of a live owner, which came while it searched
     (472819572, "quorum"),  # a newcomer gets the decisions from before a restore, too: a limit in the manual
 )
-"""These run without `interrupted_join` and `missed_restore`.
+"""These run without `interrupted_join`, `missed_restore` and `two_restores`.
 
 The other lists leave out `DISTANCE` and thin links, or all else.
 """
@@ -196,10 +196,10 @@ def test_a_seed_that_failed_at_a_distance(plan):
 @pytest.mark.slow
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_WITH_DISTANCE], ids=name_of)
 def test_a_whole_seed_that_failed_with_distance(plan):
-    check(plan.keeping(set(plan.parts) - {"interrupted_join", "missed_restore"}))
+    check(plan.keeping(set(plan.parts) - {"interrupted_join", "missed_restore", "two_restores"}))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_IN_A_JOIN], ids=name_of)
 def test_a_seed_that_failed_in_an_interrupted_join(plan):
-    check(plan)
+    check(plan.keeping(set(plan.parts) - {"two_restores"}))

@@ -45,6 +45,7 @@ from mpreg_node.api.commands import Commands
 from mpreg_node.api.security.anti_entropy import AntiEntropy
 from mpreg_node.api.state.restored_keys import RestoredKeys
 from mpreg_node.builtin.backup.api import BackupApi
+from mpreg_node.crdt.copies import Copies
 from mpreg_node.features.backup.feature import Backup
 from mpreg_node.features.backup.markers import Markers
 from mpreg_node.features.messages.bound_queues import BoundQueues
@@ -242,6 +243,17 @@ def test_a_restore_that_only_gossip_spreads_is_found(monkeypatch):
     with monkeypatch.context() as planted:
         planted.setattr(Markers, "on_decided", lambda *_: None)
         failed = next((plan for plan in plans if "missed a restore" in str(Run(plan).play())), None)
+    assert failed is not None
+    assert Run(failed).play() is None
+
+
+@pytest.mark.planted
+@pytest.mark.slow
+def test_a_replaced_restore_that_reports_success_is_found(monkeypatch):
+    plans = (replace(calm(seed, "raft", "hubs:3", {}), distance=("two_restores",)) for seed in range(40))
+    with monkeypatch.context() as planted:
+        planted.setattr(Copies, "_refuse_replaced", lambda *_: None)
+        failed = next((plan for plan in plans if "reports success, but" in str(Run(plan).play())), None)
     assert failed is not None
     assert Run(failed).play() is None
 

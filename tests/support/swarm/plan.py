@@ -83,6 +83,7 @@ DISTANCE = {
     "small_keys": 0.4,  # that hub gets thousands of small keys, and not a few large ones
     "interrupted_join": 0.4,  # without a late hub, it ends with the check of `interrupted_join.py`
     "missed_restore": 0.6,  # without either, it ends with the check of `missed_restore.py`
+    "two_restores": 0.6,  # if it restores a backup, it first has the check of `two_restores.py`
     "order": 0.4,  # the check of `order.py`
     "contention": 0.4,  # the check of `contention.py`
 }

@@ -1,6 +1,8 @@
 """Runs `mpreg restore` against a simulated node. Its HTTP calls go straight to the handlers of their routes."""
 
 import io
+import sys
+from collections.abc import Callable
 from contextlib import nullcontext, redirect_stderr, redirect_stdout
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,7 +13,9 @@ import msgspec
 
 from mpreg_admin_http.routes import backup
 from mpreg_admin_http.routes import node as status
+from mpreg_cli.common.http import Refused
 from mpreg_cli.operate import restore as command
+from mpreg_core import ConflictError
 from swarm.federation import NodeHost
 
 
@@ -22,15 +26,20 @@ def back_up(hub: NodeHost, file: Path) -> None:
     file.write_bytes(b"".join(hub.federation.call(hub, lines)))
 
 
-def restore(hub: NodeHost, file: Path) -> str:
-    """Return what went wrong, or an empty text."""
-    federation, said = hub.federation, io.StringIO()
+def restore(hub: NodeHost, file: Path, before: Callable[[str], None] = lambda step: None) -> str:
+    """Return what went wrong, or an empty text. `before` gets the step of each call, or else its path."""
+    federation, said, output = hub.federation, io.StringIO(), sys.stdout
 
     def call(method: str, path: str, body: Any = None, pool: str = "", **_: Any) -> Any:
+        with redirect_stdout(output):  # what a replay prints there is not the command's
+            before(body["step"] if body else path)
         route = next(each for each in (*backup.ROUTES, *status.ROUTES) if (each.method, each.path) == (method, path))
         body = body and msgspec.json.decode(msgspec.json.encode(body), type=route.body)
         given = SimpleNamespace(node=hub.api, body=body, query=SimpleNamespace(pool=pool))
-        return msgspec.to_builtins(federation.call(hub, lambda node: route.handler(given)))
+        try:
+            return msgspec.to_builtins(federation.call(hub, lambda node: route.handler(given)))
+        except ConflictError as error:
+            raise Refused(str(error), error.code) from error
 
     node = SimpleNamespace(call=call, get=lambda path, **query: call("GET", path, **query))
     clock = SimpleNamespace(monotonic=lambda: federation.now_s, sleep=federation.world.run)

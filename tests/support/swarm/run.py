@@ -26,6 +26,7 @@ from swarm.plan import TROUBLE_S, Plan
 from swarm.processes import Process
 from swarm.restore import back_up, restore
 from swarm.trouble import Trouble
+from swarm.two_restores import Backup, restore_both
 from swarm.workloads import WORKLOADS
 
 FORGOTTEN_S = 100
@@ -53,6 +54,7 @@ class Run:
     def __init__(self, plan: Plan, say: Callable[[str], None] = lambda line: None) -> None:
         self.plan, self._say = plan, say
         self._rng = Random(f"{plan.seed}/run")
+        self._two_restores_rng = Random(f"{plan.seed}/two restores")
         self.digest = ""
 
     @property
@@ -412,9 +414,19 @@ class Run:
                 federation.call(hub, lambda node, key=key: node.state.put(key, 1, scope=federation.scope))
         self._note("the backup is restored")
         federation.outdated_bytes = sum(len(it.value) for it in hub.stack().consensus.machine.decided())
-        if failure := restore(rng.choice(federation.deciders), file):
+        restorer, intended = rng.choice(federation.deciders), Backup(file, keys)
+        is_restored = "two_restores" in self.plan.distance and self._check_two_restores(hub, intended) is intended
+        if not is_restored and (failure := restore(restorer, file)):
             raise Violation("restore", failure)
         self._require_keys("restore", lambda: keys)
+
+    def _check_two_restores(self, hub: NodeHost, intended: Backup) -> Backup:
+        """The other backup is of the keys that the hub has now. Return the one that the pool ends with."""
+        back_up(hub, file := self.federation.folder / "other.backup")
+        backups = intended, Backup(file, self._keys_at(hub))
+        last = restore_both(self.federation, backups, self._keys_at, self._two_restores_rng, self._note)
+        self._require_keys("restore", lambda: last.keys)
+        return last
 
     def _check_breakers(self) -> None:
         for hub in (it for it in self.federation.hubs if it.api is not None):
