@@ -12,7 +12,7 @@ import signal
 import ssl
 import subprocess
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import count
 
 import httpx2
@@ -138,6 +138,18 @@ class Operator:
     def another_hub(self):
         return self.rng.choice(["eu-global", "ap-global"])
 
+    @contextmanager
+    def broken_file(self):
+        """One hub has an empty certificate file. Before that is mended, the hub must follow each change of tokens."""
+        hub = self.rng.choice(list(self.address))
+        file = self.hosts / hub / self.rng.choice(("node.key", "node.pem", "ca.pem", "revoked.pem"))
+        content = file.read_bytes()
+        file.write_bytes(b"")
+        yield
+        tokens = self.accepted, self.refused[-1]
+        until(lambda: [self.status(hub, "/api/members", it) for it in tokens] == [200, 401], f"{file} is empty")
+        file.write_bytes(content)
+
     # the procedures
 
     @procedure
@@ -170,16 +182,18 @@ class Operator:
 
     @procedure
     def rotate_token_secret(self):
-        self.interrupted("security rotate-token-secret federation --overlap 0", 12)
-        self.refused.append(self.accepted)
-        self.accepted = self.token()
+        with self.broken_file():
+            self.interrupted("security rotate-token-secret federation --overlap 0", 12)
+            self.refused.append(self.accepted)
+            self.accepted = self.token()
         assert self.status("us-global", "/api/members", self.token(config="us-global/node.yaml")) == 200
 
     @procedure
     def revoke(self):
         self.refused.append(self.token(name := f"user-{len(self.refused)}"))
         self.revoked.append(f"--subject {name}")
-        self.mpreg(f"security revoke --subject {name}")
+        with self.broken_file():
+            self.mpreg(f"security revoke --subject {name}")
 
     @procedure
     def replace_hub(self):
