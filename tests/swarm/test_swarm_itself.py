@@ -249,10 +249,11 @@ def test_a_restore_that_only_gossip_spreads_is_found(monkeypatch):
 
 @pytest.mark.planted
 @pytest.mark.slow
-def test_a_replaced_restore_that_reports_success_is_found(monkeypatch):
+@pytest.mark.parametrize("left_out", ["_refuse_replaced", "on_written"])
+def test_a_replaced_restore_that_reports_success_is_found(monkeypatch, left_out):
     plans = (replace(calm(seed, "raft", "hubs:3", {}), distance=("two_restores",)) for seed in range(40))
     with monkeypatch.context() as planted:
-        planted.setattr(Copies, "_refuse_replaced", lambda *_: None)
+        planted.setattr(Copies, left_out, lambda *_: None)
         failed = next((plan for plan in plans if "reports success, but" in str(Run(plan).play())), None)
     assert failed is not None
     assert Run(failed).play() is None

@@ -1,4 +1,7 @@
-"""A second restore runs between two steps of the first. A restore that is replaced must not report success."""
+"""A second restore runs between two steps of the first, and may be interrupted.
+
+A restore that is replaced must not report success.
+"""
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -27,6 +30,7 @@ def restore_both(
     """Restore two backups, in a random order and at random hubs. Return the one that has last reported success."""
     first, second = rng.sample(backups, 2)
     anchor, later = rng.choice(("begin", "end")), rng.randrange(3)  # the number of steps depends on the backup's size
+    is_interrupted = rng.random() < 0.4
     steps: list[str] = []
     restored: list[Backup] = []
     faults: list[str] = []  # the first command would catch a violation that the second raises
@@ -43,7 +47,7 @@ def restore_both(
                 key for key in held.keys() | backup.keys.keys() if held.get(key) != backup.keys.get(key)
             ):
                 faults.append(f"{what} reports success, but {wrong[:5]} differ from that backup")
-        elif REPLACED not in failure or REPEAT in failure:
+        elif before is not _interrupt and (REPLACED not in failure or REPEAT in failure):
             faults.append(f"{what}, beside another one, ends with {failure}")
 
     def run_second(step: str) -> None:
@@ -51,9 +55,16 @@ def restore_both(
             steps.append(step)
             if len(steps) == later + 1:
                 note(f"a second restore begins before the last of the steps {steps}")
-                run(second)
+                run(second, _interrupt if is_interrupted else lambda step: None)
 
     run(first, run_second)
+    if is_interrupted:  # as both commands advise
+        run(first)
     if faults or not restored:
         raise Violation("restore", "; ".join(faults) or "neither of two restores has succeeded")
     return restored[-1]
+
+
+def _interrupt(step: str) -> None:
+    if step == "end":
+        raise InterruptedError
