@@ -45,7 +45,6 @@ from mpreg_node.api.commands import Commands
 from mpreg_node.api.security.anti_entropy import AntiEntropy
 from mpreg_node.api.state.restored_keys import RestoredKeys
 from mpreg_node.builtin.backup.api import BackupApi
-from mpreg_node.crdt.copies import Copies
 from mpreg_node.features.backup.feature import Backup
 from mpreg_node.features.backup.markers import Markers
 from mpreg_node.features.messages.bound_queues import BoundQueues
@@ -249,11 +248,14 @@ def test_a_restore_that_only_gossip_spreads_is_found(monkeypatch):
 
 @pytest.mark.planted
 @pytest.mark.slow
-@pytest.mark.parametrize("left_out", ["_refuse_replaced", "on_written"])
+@pytest.mark.parametrize(
+    "left_out", [("is_restored_after",), ("is_restored_after", "Copies._refuse_replaced")], ids=len
+)
 def test_a_replaced_restore_that_reports_success_is_found(monkeypatch, left_out):
     plans = (replace(calm(seed, "raft", "hubs:3", {}), distance=("two_restores",)) for seed in range(40))
     with monkeypatch.context() as planted:
-        planted.setattr(Copies, left_out, lambda *_: None)
+        for name in left_out:
+            planted.setattr(f"mpreg_node.crdt.copies.{name}", lambda *_: None)
         failed = next((plan for plan in plans if "reports success, but" in str(Run(plan).play())), None)
     assert failed is not None
     assert Run(failed).play() is None

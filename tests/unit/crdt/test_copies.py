@@ -2,12 +2,13 @@
 
 import pytest
 
-from mpreg_core.errors import InvalidInputError, ProtocolError
+from mpreg_core.errors import ConflictError, InvalidInputError, ProtocolError
 from mpreg_node.crdt.copies import Copies
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.registers import Decision
 from mpreg_node.crdt.restore import PRESENT, RESTORED
 from mpreg_node.crdt.store import StateStore
+from mpreg_node.crdt.version import decode
 
 WALL_MS = 1_800_000_000_000
 
@@ -73,6 +74,26 @@ def test_what_is_newer_than_the_copy_is_gone_whatever_its_policy(store):
     restore(store, copy)
     assert content(store) == dict.fromkeys(("written", "removed", "becomes decided", "decided"), "old")
     assert {change.full.key for change in store.dropped} == {"added", "becomes decided", "decided later"}
+
+
+def test_a_restore_is_confirmed_beside_a_recreated_key_but_not_beside_a_later_restore(store):
+    store.put(full("count"), 1, policy="counter", wall_ms=WALL_MS)
+    copies, other = Copies(store), StateStore("m", 1, {})
+    (part,), epoch = copies.parts("global"), copies.begin("global", WALL_MS)
+    copies.put_back("global", epoch, part, WALL_MS)
+    store.delete(full("count"), wall_ms=WALL_MS + 1)
+    assert decode(store.payload(full("count"))).epoch > epoch
+    copies.end("global", epoch, {}, WALL_MS + 1)
+    copies.put_back("global", epoch, [], WALL_MS + 1)
+
+    Copies(other).put_back("global", Copies(other).begin("global", WALL_MS + 2), part, WALL_MS + 2)
+    store.merge(full("count"), other.payload(full("count")), wall_ms=WALL_MS + 2)
+    with pytest.raises(ConflictError, match="in part"):
+        copies.put_back("global", epoch, [], WALL_MS + 2)
+
+
+def test_two_restores_in_one_millisecond_have_different_epochs(store):
+    assert Copies(store).begin("global", WALL_MS) < Copies(store).begin("global", WALL_MS)
 
 
 def test_a_restore_is_newer_than_all_that_was_decided_before(store):

@@ -16,7 +16,7 @@ from mpreg_node.crdt.clock import Stamp, stamp_ms
 from mpreg_node.crdt.history import Change
 from mpreg_node.crdt.keys import FullKey, full_key, read_path
 from mpreg_node.crdt.registers import Decision
-from mpreg_node.crdt.restore import PRESENT, RESTORED, epoch_above, mark, moved
+from mpreg_node.crdt.restore import PRESENT, RESTORED, epoch_above, is_restored_after, mark, moved
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.version import decode, version_of
 
@@ -37,7 +37,6 @@ class Copies:
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
-        self._latest: dict[str, Stamp] = {}  # by pool: the highest epoch in which a restore has written keys
 
     def held(self, pool: str) -> EncodedKeys:
         """Return a single-use snapshot of all keys of a pool."""
@@ -70,15 +69,22 @@ class Copies:
 
     def begin(self, pool: str, wall_ms: int) -> Stamp:
         """The epoch of a restore that begins now."""
-        return epoch_above((payload for _, payload in self.held(pool)), self._store.clock.now(wall_ms))
+        epoch = epoch_above((payload for _, payload in self.held(pool)), self._store.clock.now(wall_ms))
+        self._store.clock.observe(epoch, wall_ms)  # the next restore gets another one
+        return epoch
 
-    def put_back(self, pool: str, epoch: Stamp, part: Iterable[CopyEntry], wall_ms: int) -> tuple[WrittenKeys, int]:
+    def put_back(self, pool: str, epoch: Stamp, part: Sequence[CopyEntry], wall_ms: int) -> tuple[WrittenKeys, int]:
         """Restore a part of a backup. Return the written keys, and the number of deferred ones.
 
         A key that holds a decision, while the copy has none, waits for `end`. Raises `InvalidInputError` if the copy
         is of another pool, `ProtocolError` if it has no versions, and as `StateStore.merge` and `end`.
+
+        An empty part confirms the restore: it raises `ConflictError` if any key is from a later one.
         """
         self._refuse_replaced(pool, epoch)
+        if not part and any(is_restored_after(payload, epoch) for _, payload in self.held(pool)):
+            message = "a later restore has replaced this one in part: unless that finishes, begin a new restore"
+            raise ConflictError(message, where=pool)
         store, written, missed = self._store, list[tuple[FullKey, Change | None]](), 0
         for scope, path, payload in part:
             full = _read(scope, path)
@@ -92,18 +98,12 @@ class Copies:
                 written.append((full, change))
             else:
                 missed += 1
-        if written:
-            self.on_written(pool, epoch)
         return written, missed
-
-    def on_written(self, pool: str, epoch: Stamp) -> None:
-        """Note that a restore, here or at another member, has written keys."""
-        self._latest[pool] = max(epoch, self._latest.get(pool, 0))
 
     def end(self, pool: str, epoch: Stamp, source: Json, wall_ms: int, node: str = "") -> WrittenKeys:
         """Finish a restore: versions of earlier epochs no longer count in the pool. `source` describes the backup.
 
-        Raises `ConflictError` if a later restore has finished, or has written keys.
+        Raises `ConflictError` if a later restore has finished.
         """
         self._refuse_replaced(pool, epoch)
         marks = [mark(scope, domain, epoch, source, node) for scope, domain in _domains(pool)]
@@ -115,10 +115,6 @@ class Copies:
             if payload and decode(payload).epoch > epoch:
                 message = f"a later restore has replaced this one: the key {RESTORED} names the backup that counts"
                 raise ConflictError(message, where=pool)
-        latest = self._latest.get(pool, 0)
-        if latest > epoch and any(decode(payload).epoch == latest for _, payload in self.held(pool)):
-            message = "a later restore has replaced this one in part: unless that finishes, run either of them again"
-            raise ConflictError(message, where=pool)
 
 
 def _parts(found: EncodedKeys) -> Iterator[list[CopyEntry]]:

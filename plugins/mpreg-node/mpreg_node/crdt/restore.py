@@ -29,6 +29,9 @@ _WRITERS = {RESTORED: "`mpreg restore`", **PRESENT}
 
 AHEAD_MS = 3600 * 1000
 
+_LAST_COUNT = (1 << COUNTER_BITS) - 1
+"""A restore's epoch is the last stamp of its millisecond. That tells it from the epoch of a key that was recreated."""
+
 
 class Epochs:
     """The lowest valid epoch of each domain: that of its last restore, else 0.
@@ -72,7 +75,13 @@ def epoch_above(payloads: Iterable[bytes], now: Stamp) -> Stamp:
         version = decode(payload)
         decided = version.state.newest << COUNTER_BITS if isinstance(version.state, Decision) else 0
         highest = max(highest, version.epoch, decided if decided <= limit else 0)
-    return highest + 1
+    return (highest + 1) | _LAST_COUNT
+
+
+def is_restored_after(payload: bytes, epoch: Stamp) -> bool:
+    """Return True if a version is from a restore with a higher epoch."""
+    own = decode(payload).epoch
+    return own > epoch and own & _LAST_COUNT == _LAST_COUNT
 
 
 def moved(payload: bytes, epoch: Stamp) -> bytes:

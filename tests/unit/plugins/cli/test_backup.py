@@ -248,7 +248,7 @@ def test_a_restore_reports_the_keys_of_a_later_one_that_was_interrupted(ask, cop
             monkeypatch.setattr(restore, "_step", real_step)
             with open_checked(copy) as backup:
                 part = next(backup.parts("keys"))
-            real_step(node, pool, "put", epoch=real_step(node, pool, "begin")["epoch"] + 1, **part)
+            real_step(node, pool, "put", epoch=real_step(node, pool, "begin")["epoch"], **part)
         return answer
 
     real_step = restore._step

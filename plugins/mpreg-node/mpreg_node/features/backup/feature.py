@@ -1,7 +1,6 @@
 """State machine of the feature `backup`: restores keys, and recovers a pool without a quorum."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import TypeAlias
 
@@ -27,7 +26,7 @@ from mpreg_node.crdt.clock import COUNTER_BITS
 from mpreg_node.crdt.copies import Copies, CopyEntry
 from mpreg_node.crdt.keys import FullKey, read_path
 from mpreg_node.crdt.restore import RESTORED, moved
-from mpreg_node.crdt.version import arrived, decode_checked
+from mpreg_node.crdt.version import arrived
 from mpreg_node.features.backup.markers import Markers
 from mpreg_node.features.shared.notices import is_present
 from mpreg_node.features.spec import Answer, FeatureContext
@@ -152,8 +151,6 @@ class Backup(Feature):
         if stack is None or not is_present(stack, source):
             return
         self._replication.restores.on_pushed(sum(len(payload) for _, payload in message.keys))
-        with suppress(ProtocolError, ValueError):  # the merge reports an invalid version; a part may be empty
-            self._copies.on_written(message.pool, min(decode_checked(payload).epoch for _, payload in message.keys))
         for key, payload in message.keys:
             item = make_item(key, payload, source, self._state.wall_ms, NORMAL)
             event = Delivered(item.key, item.stamp, item.payload, item.origin, item.born_ms, 1)
