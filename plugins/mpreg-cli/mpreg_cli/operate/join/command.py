@@ -1,5 +1,6 @@
 """`mpreg join`: writes the directory of a new hub, as `mpreg init` would have."""
 
+import errno
 import os
 import re
 import secrets
@@ -59,7 +60,7 @@ def command(
         if is_repeated and (directory / CONFIG).exists():  # the earlier run was killed at its very end
             done = "This host has joined"
         elif not is_unused(directory):
-            fail(f"expected a new or empty directory, but {out} has files: move it away, or choose another --out")
+            raise OSError(errno.ENOTEMPTY, os.strerror(errno.ENOTEMPTY))
         else:
             with new_directory(directory) as part:
                 admitted = hub.join(token, key.public_key(), host, _idempotency_key(attempt))
@@ -67,6 +68,8 @@ def command(
             done = f"This host is {admitted.config['node']['id']}, at {admitted.host}"
         attempt.unlink()
     except OSError as error:
+        if error.errno == errno.ENOTEMPTY:  # also if another join has just filled it
+            fail(f"expected a new or empty directory, but {out} has files: move it away, or choose another --out")
         fail(f"cannot write to {out}: {(error.strerror or '').lower()}; mend that, and run the same line again")
     except StorageError as error:
         fail(f"{error}; mend that, and run the same line again")
