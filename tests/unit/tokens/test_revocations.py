@@ -89,6 +89,8 @@ def test_an_error_never_lifts_a_revocation(file):
     tokens = Tokens("planet", revoked_file=str(file))
     file.write_text("sbu a\nsub b\n")
     assert (revoked(tokens, "a", 2), revoked(tokens, "b", 2)) == (True, True)
+    file.write_bytes(bytes(12))
+    assert ("NUL bytes" in tokens.problems(3000)[0], revoked(tokens, "b", 3)) == (True, True)
     file.unlink()
     assert "cannot read" in tokens.problems(4000)[0]
     assert revoked(tokens, "b", 4)

@@ -17,6 +17,9 @@ LINES_NAMED = 5
 _INVISIBLE = dict.fromkeys(map(ord, "\0\ufeff\u200b\u200e\u200f\u2060"))
 """Left by copying from a web page, by joining files, or by appending UTF-16."""
 
+_ZEROED = re.compile(f"\\0{{4}}|^\\0+{NOT_DECODED}?$")
+"""More NULs than any encoding puts between two characters, or nothing else."""
+
 _COMMENT_LINE = ("#", ";", "//")
 _ENTRY = re.compile(r"(?:-\s+)?(?P<kind>jti|sub)(?:\s*[:=]\s*|\s+)(?P<rest>\S.*)", re.IGNORECASE)
 _QUOTED = re.compile(r"""["'\u201c\u2018](?P<name>(?:(?!["'][,;\s]+["']).)+?)["'\u201d\u2019][,;]?\s*(?:(?:#|//).*)?""")
@@ -35,7 +38,7 @@ _WHOLE_TOKEN = re.compile(r"eyJ[\w-]+\.[\w-]+\.[\w-]*")
 
 
 class DoubtfulNameError(ConfigError):
-    """A line is applied as written, but probably revokes nothing."""
+    """A line is applied as written, but probably revokes nothing. Or lines were probably lost."""
 
 
 def public_keys(file: str | None) -> "KeySet":
@@ -87,6 +90,9 @@ def read_revocations(file: str | None) -> tuple[frozenset[tuple[str, str]], list
             elif is_doubtful:
                 doubtful.append(number)
     errors: list[ConfigError] = []
+    if _ZEROED.search(text):
+        message = f"expected text in {file}, got NUL bytes, as a crash leaves them; write the file again"
+        errors.append(DoubtfulNameError(message, where=where))
     if wrong:
         message = f"expected `jti ID` or `sub NAME` in line {_listed(wrong)} of {file}; write one a line, in UTF-8"
         errors.append(ConfigError(message, where=where))
