@@ -10,7 +10,7 @@ from free_ports import free_ports
 from msgspec import structs
 from real_nodes import until
 
-from mpreg_core import InvalidInputError, StorageError
+from mpreg_core import Identity, InvalidInputError, StorageError
 from mpreg_core.api.node import Reloaded
 from mpreg_node import ConfigProblems, Node, load_config
 from mpreg_node.api.reload import FIXED
@@ -114,6 +114,23 @@ async def test_a_reload_applies_at_a_node_that_cannot_write(node, monkeypatch):
         monkeypatch.setattr("mpreg_node.plan.JournalWriter.check", Mock(side_effect=StorageError("read-only")))
         file.sections = {"node": {"drain_timeout": 7.0}}
         assert (await g.reload()).changed == ["node.drain_timeout"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("content", "stays"), [(bytes(8), True), (b"sub Doe, John\n", False), (b"", False)])
+async def test_a_reload_keeps_only_the_revocations_that_a_crash_has_overwritten(node, tmp_path, content, stays):
+    (revoked := tmp_path / "revoked").write_text("sub ann\n")
+    file = File(
+        node,
+        "g",
+        "global",
+        "us",
+        security={"authentication": {"secret_key": token_hex(32), "revoked_file": str(revoked)}},
+    )
+    async with file.runner as g:
+        revoked.write_bytes(content)
+        await g.reload()
+        assert (Identity("ann", "viewer") in g.plan.authenticator.revoked) == stays
 
 
 @pytest.mark.slow

@@ -84,13 +84,19 @@ def test_a_line_that_is_not_understood_is_named_and_voids_no_other(file, line):
     assert "in line 2 of" in error.message
 
 
+@pytest.mark.parametrize("kept", [0, 4, 8, 13, 14])
+def test_lines_that_are_overwritten_with_nuls_stay_in_force_and_are_reported(file, kept):
+    file.write_bytes(text := b"sub ann\nsub bob\n")
+    tokens = Tokens("planet", revoked_file=str(file))
+    file.write_bytes(text[:kept].ljust(len(text), b"\0"))
+    assert ("NUL bytes" in tokens.problems(2000)[0], revoked(tokens, "bob", 2)) == (True, True)
+
+
 def test_an_error_never_lifts_a_revocation(file):
     file.write_text("sub a\n")
     tokens = Tokens("planet", revoked_file=str(file))
     file.write_text("sbu a\nsub b\n")
     assert (revoked(tokens, "a", 2), revoked(tokens, "b", 2)) == (True, True)
-    file.write_bytes(bytes(12))
-    assert ("NUL bytes" in tokens.problems(3000)[0], revoked(tokens, "b", 3)) == (True, True)
     file.unlink()
     assert "cannot read" in tokens.problems(4000)[0]
     assert revoked(tokens, "b", 4)

@@ -288,6 +288,8 @@ class Node:
         before, config = self._plan, after.config
         core = self.driver.core.itself
         roles = core.clients.authorization()
+        if before.authenticator is not None and after.authenticator is not None:
+            after.authenticator.revoked.keep_lost_lines(before.authenticator.revoked)
         change(self.driver, before, after)
         self._node.role_history.note(roles, core.clients.authorization(), core.replication.store.revision)
         self._internal.on_reload()

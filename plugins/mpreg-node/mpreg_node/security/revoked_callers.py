@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from mpreg_client.connection.files import Version, version_of
 from mpreg_core.api.identity import Identity
 from mpreg_core.errors import ConfigError
-from mpreg_node.security.token_files import read_revocations, revocations
+from mpreg_node.security.token_files import LostLinesError, read_revocations, revocations
 
 logger = logging.getLogger("mpreg.tokens")
 
@@ -41,6 +41,11 @@ class RevokedCallers:
         self._use(found | self._of_file if self.errors else found)
         for each in self.errors:
             logger.error("a file has changed and was not fully loaded: %s", each, extra={"event": "TokenFileRefused"})
+
+    def keep_lost_lines(self, earlier: RevokedCallers) -> None:
+        """If the file has lost lines, keep in force what was read of it before."""
+        if self._file == earlier._file and any(isinstance(each, LostLinesError) for each in self.errors):
+            self._use(self._of_file | earlier._of_file)
 
     def _use(self, entries: frozenset[tuple[str, str]]) -> None:
         self._of_file, self._entries = entries, entries | self._listed

@@ -17,8 +17,8 @@ LINES_NAMED = 5
 _INVISIBLE = dict.fromkeys(map(ord, "\0\ufeff\u200b\u200e\u200f\u2060"))
 """Left by copying from a web page, by joining files, or by appending UTF-16."""
 
-_ZEROED = re.compile(f"\\0{{4}}|^\\0+{NOT_DECODED}?$")
-"""More NULs than any encoding puts between two characters, or nothing else."""
+_ZEROED = re.compile(f"\\0{{4}}|^\\0+{NOT_DECODED}?$|[^\\n\\0]\\0{{2,}}$")
+"""More NULs than any encoding puts between two characters, or nothing else, or a last line that ends in them."""
 
 _COMMENT_LINE = ("#", ";", "//")
 _ENTRY = re.compile(r"(?:-\s+)?(?P<kind>jti|sub)(?:\s*[:=]\s*|\s+)(?P<rest>\S.*)", re.IGNORECASE)
@@ -38,7 +38,11 @@ _WHOLE_TOKEN = re.compile(r"eyJ[\w-]+\.[\w-]+\.[\w-]*")
 
 
 class DoubtfulNameError(ConfigError):
-    """A line is applied as written, but probably revokes nothing. Or lines were probably lost."""
+    """A line is applied as written, but probably revokes nothing."""
+
+
+class LostLinesError(ConfigError):
+    """A crash has probably overwritten lines with NULs. The other lines are applied."""
 
 
 def public_keys(file: str | None) -> "KeySet":
@@ -59,11 +63,11 @@ def public_keys(file: str | None) -> "KeySet":
 def revocations(file: str | None) -> frozenset[tuple[str, str]]:
     """Read revocations, one a line: `jti ID` for one token, `sub NAME` for a client's tokens and certificates.
 
-    Raises `ConfigError`, but not for a `DoubtfulNameError`.
+    Raises `ConfigError`, but not a `DoubtfulNameError` or `LostLinesError`.
     """
     found, errors = read_revocations(file)
     for error in errors:
-        if not isinstance(error, DoubtfulNameError):
+        if not isinstance(error, DoubtfulNameError | LostLinesError):
             raise error
     return found
 
@@ -92,7 +96,7 @@ def read_revocations(file: str | None) -> tuple[frozenset[tuple[str, str]], list
     errors: list[ConfigError] = []
     if _ZEROED.search(text):
         message = f"expected text in {file}, got NUL bytes, as a crash leaves them; write the file again"
-        errors.append(DoubtfulNameError(message, where=where))
+        errors.append(LostLinesError(message, where=where))
     if wrong:
         message = f"expected `jti ID` or `sub NAME` in line {_listed(wrong)} of {file}; write one a line, in UTF-8"
         errors.append(ConfigError(message, where=where))
