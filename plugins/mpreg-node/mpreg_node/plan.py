@@ -88,8 +88,8 @@ def plan_of(
 ) -> Plan:
     """Decide what the node runs. `specs` are `--plugins` flags, `backend` is asyncio or trio.
 
-    `loaded` is a running plan of the same file. What it has read of the files for tokens is taken over. Its
-    certificates stay in use if their files cannot be read now, unless they are derived from keys that have changed.
+    `loaded` is a running plan of the same file. Its certificates, public keys and revocations stay in use if their
+    files cannot be read now. Certificates that are derived from gossip keys stay only while these are the same.
 
     Raises `ConfigProblems` with all that is wrong; `StorageError` if the data directory cannot be used.
     """
@@ -102,7 +102,7 @@ def plan_of(
     issuer = (
         None if no_issuer else tried(lambda: _or_loaded(partial(_issuer, config), loaded.issuer if loaded else None))
     )
-    authenticator = tried(lambda: authenticator_of(config, plugins, loaded.authenticator if loaded else None))
+    authenticator = tried(lambda: _authenticator(config, plugins, loaded))
     service_plan = _service_plan(config, plugins, backend)
     tried(lambda: _check_host(config))
     if is_traced(config):
@@ -176,6 +176,15 @@ def _or_loaded[T](load: Callable[[], T | None], loaded: T | None) -> T | None:
         if loaded is None:
             raise
         return loaded
+
+
+def _authenticator(config: NodeConfig, plugins: Plugins, loaded: Plan | None) -> FileAuthenticator | None:
+    try:
+        return authenticator_of(config, plugins)
+    except ConfigError:
+        if loaded is None:
+            raise
+        return authenticator_of(config, plugins, loaded.authenticator)
 
 
 def _missing_issuer(config: NodeConfig) -> list[Problem]:

@@ -271,6 +271,15 @@ async def test_revocations_and_secrets_change_at_a_node_whose_token_files_are_br
         assert str(files[broken]) in str(tree.api["g"].plan.authenticator.problems(int(time.time() * 1000)))
 
 
+async def test_a_change_reads_a_list_of_revocations_with_a_doubtful_line_anew(tree):
+    (file := tree.folder / "revoked_file").write_text("sub ann\n")
+    async with tree:
+        await tree.start("g", authentication={"secret_key": SECRET, "revoked_file": str(file)})
+        file.write_text("sub Doe, John\n")
+        await tree.changes().revoke_tokens("sub bob")
+        assert (tree.accepts("g", tree.token("ann")), tree.accepts("g", tree.token("bob"))) == (True, False)
+
+
 async def test_no_secret_passes_through_a_kernel_or_into_a_journal_or_a_log(tree, caplog, monkeypatch):
     from mpreg_node.features.node_core import NodeCore
 
