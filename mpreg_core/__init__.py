@@ -5,7 +5,7 @@
 
 from mpreg_core.exports import lazy_exports
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 PUBLIC_MODULES = {
     "mpreg_core.sockets": "for transports that use the sockets of the operating system",

@@ -9,6 +9,6 @@ apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [service.yaml, global, regional, local]
 images:
-  - {name: mpreg, newName: registry.example.com/mpreg, newTag: 0.5.0}
+  - {name: mpreg, newName: registry.example.com/mpreg, newTag: 0.6.0}
 configMapGenerator:
   - {name: mpreg, files: [hub.yaml]}

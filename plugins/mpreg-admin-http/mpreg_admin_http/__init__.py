@@ -5,6 +5,6 @@
 
 from mpreg_core.exports import lazy_exports
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 _HOME, __getattr__, __dir__ = lazy_exports(globals())

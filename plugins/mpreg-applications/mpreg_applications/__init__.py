@@ -1,3 +1,3 @@
 """Calls the applications that registered with a hub: posts requests to them over HTTP, and runs their health checks."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

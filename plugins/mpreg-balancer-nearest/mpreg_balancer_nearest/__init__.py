@@ -1,3 +1,3 @@
 """Sends each request to the nearest instance with a free slot."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

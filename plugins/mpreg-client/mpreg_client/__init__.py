@@ -6,6 +6,6 @@ definitions that they share with clients.
 
 from mpreg_core.exports import lazy_exports
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 _HOME, __getattr__, __dir__ = lazy_exports(globals())

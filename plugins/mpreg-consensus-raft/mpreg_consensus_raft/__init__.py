@@ -1,3 +1,3 @@
 """Replicates a log of decisions below an elected leader: Raft."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

@@ -1,3 +1,3 @@
 """mpreg plugin: serves the discovery part of Consul's HTTP API."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

@@ -1,3 +1,3 @@
 """Phi accrual failure detector: suspects a member whose silence is too unlikely, given its past response times."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

@@ -1,3 +1,3 @@
 """SWIM failure detector with the Lifeguard extensions."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

@@ -1,3 +1,3 @@
 """mpreg plugin: an authoritative DNS server for the service catalog."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

@@ -8,4 +8,4 @@
 5. `http/exchange.py` streams the request and the response, and `call.py` tells the node what the response means.
 """
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

@@ -1,3 +1,3 @@
 """Plumtree: broadcast trees over a random overlay, for large pools."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

@@ -1,3 +1,3 @@
 """Durable job queues with at-least-once delivery, visibility timeouts, deduplication and dead-letter queues."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

@@ -1,3 +1,3 @@
 """Flight recorder: keeps a node's latest minutes, and replays them deterministically."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

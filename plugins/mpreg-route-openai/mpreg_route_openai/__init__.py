@@ -6,4 +6,4 @@
 4. `errors.py` gives each error the form that the SDKs expect.
 """
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

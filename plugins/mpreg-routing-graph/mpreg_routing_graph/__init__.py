@@ -1,3 +1,3 @@
 """Sends requests along the cheapest path over the measured links."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"

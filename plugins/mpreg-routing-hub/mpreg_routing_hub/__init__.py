@@ -1,3 +1,3 @@
 """Sends requests along the tree of hubs."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
