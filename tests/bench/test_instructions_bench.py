@@ -20,12 +20,12 @@ OPERATIONS = {"request": 3200, "eventual": 640, "linearizable": 640, "job": 640}
 
 CALLGRIND = ("valgrind", "--tool=callgrind", "--callgrind-out-file=callgrind")
 
-BASELINE = "b37f0c74"
-"""Release 0.2.0. It does not follow the latest release, so that small regressions cannot compound."""
+BASELINE = "f0e2b384"
+"""Release 0.5.0. It does not follow the latest release, so that small regressions cannot compound."""
 
 GOALS = {
-    "quorum": {"start": 1.10, "request": 1.10, "eventual": 0.45, "linearizable": 0.72, "job": 0.6},
-    "raft": {"linearizable": 0.64},
+    "quorum": dict.fromkeys(("start", "request", "eventual", "linearizable", "job"), 1.0),
+    "raft": {"linearizable": 1.0},
 }
 """Multiples of the baseline's counts. The guard against regressions is `tests/cost`, which no load disturbs."""
 

@@ -1,37 +1,18 @@
 """The compatibility guard: each test holds the head against every release in `releases.RELEASES`.
 
 The head is reached only through imports, the `mpreg` program and HTTP, so its folders may move. The programs in
-`probes` run in the environment of a release or of the head, where a `DeprecationWarning` is no error.
+`probes` run in the environment of a release or of the head.
 """
 
 import json
-from collections import Counter, defaultdict
+import re
 from pathlib import Path
 
 import pytest
 from release_hubs import Hub
-from releases import HEAD, RELEASES, install
+from releases import HEAD, RELEASES, ROOT, install
 
 PROBES = Path(__file__).with_name("probes")
-
-
-def pytest_addoption(parser):
-    group = parser.getgroup("old tests", "the tests of earlier releases, in tests/compat/test_old_tests.py")
-    group.addoption("--old-tests-part", action="store_true", help="run only the last release's tests that have changed")
-    group.addoption("--old-tests-match", default="", metavar="REGEX", help="run only those whose id has a match")
-    group.addoption("--old-tests-at", metavar="COMMIT", help="run them against this commit instead of the working tree")
-
-
-def pytest_terminal_summary(terminalreporter):
-    """Add up what the shards of `test_old_tests.py` have counted."""
-    totals = defaultdict(Counter)
-    for report in (*terminalreporter.getreports("passed"), *terminalreporter.getreports("failed")):
-        for title, counts in report.user_properties if report.when == "call" else ():
-            totals[title].update(counts)
-    if totals:
-        terminalreporter.section("tests of earlier releases")
-    for title, counts in sorted(totals.items()):
-        terminalreporter.line(f"{title}: " + ", ".join(f"{count} {what}" for what, count in counts.most_common()))
 
 
 @pytest.fixture(scope="session", params=RELEASES)
@@ -47,6 +28,13 @@ def probe():
         return json.loads(installation.run(installation.python, PROBES / f"{name}.py", stdin=json.dumps(given), **how))
 
     return run
+
+
+@pytest.fixture(scope="session")
+def announced():
+    """The names that the changelog's upgrade steps for this version have in backticks. Only these may break."""
+    steps = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1].split("\n### ")[1]
+    return set(re.findall(r"`([^`]+)`", steps))
 
 
 @pytest.fixture(scope="session")

@@ -26,8 +26,7 @@ def flag_breaks(old, new):
             yield f"{flag} lost {sorted(lost)}"
         if before["variable"] not in (None, now["variable"]):
             yield f"{flag} no longer reads {before['variable']}"
-        # The node applies the default scope; test_stored_data.py checks that it is the release's.
-        if before["default"] not in (None, now["default"]) and flag != "--scope":
+        if before["default"] not in (None, now["default"]):
             yield f"default of {flag} was {before['default']}, is {now['default']}"
     for flag, now in new.items():
         if now["required"] and not old.get(flag, {}).get("required"):
@@ -45,11 +44,12 @@ def command_breaks(old, new):
         yield from (f"{command}: {why}" for why in flag_breaks(before["flags"], now["flags"]))
 
 
-def key_breaks(old, new):
+def key_breaks(old, new, announced):
     for key, before in old.items():
         now = new.get(key)
         if now is None:
-            yield f"{key}: is gone"
+            if key not in announced:
+                yield f"{key}: is gone"
             continue
         if before["default"] not in ("...", now["default"]):
             yield f"{key}: default was {before['default']}, is {now['default']}"
@@ -63,7 +63,7 @@ def test_commands_and_flags_hold(old, new):
     assert not found, "\n".join(found)
 
 
-def test_configuration_keys_and_strategy_options_hold(old, new):
+def test_configuration_keys_and_strategy_options_hold(old, new, announced):
     assert {"node.id", "[swim].probe_interval"} <= old["keys"].keys(), "the probe has not understood the schemas"
-    found = list(key_breaks(old["keys"], new["keys"]))
+    found = list(key_breaks(old["keys"], new["keys"], announced))
     assert not found, "\n".join(found)

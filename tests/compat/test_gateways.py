@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 from free_ports import free_ports
 from release_hubs import HOST, Hub, until
-from releases import HEAD, RELEASES, install
+from releases import HEAD
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
@@ -43,8 +43,8 @@ def post(port, service, body=b"x"):
 
 @pytest.mark.parametrize("networks", [[], ["192.0.2.0/24"]], ids=["direct", "hubs"])
 @pytest.mark.parametrize("age", AGES)
-def test_both_gateways_share_an_instance_at_a_hub_of_either_age(tmp_path, age, networks):
-    installed = {"old": install(RELEASES[-1], tmp_path), "new": HEAD}
+def test_both_gateways_share_an_instance_at_a_hub_of_either_age(tmp_path, release, age, networks):
+    installed = {"old": release, "new": HEAD}
     with ExitStack() as stack:
         server = stack.enter_context(ThreadingHTTPServer((HOST, 0), Echo))
         server.open, server.most = set(), 0

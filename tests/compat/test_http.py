@@ -52,7 +52,7 @@ def routes_of(document):
     return routes
 
 
-def route_breaks(old, new):
+def route_breaks(old, new, announced):
     for route, (old_request, old_response) in old.items():
         if route not in new:
             yield f"{route}: is gone"
@@ -61,19 +61,18 @@ def route_breaks(old, new):
         for field, (_, default) in old_request.items():
             if field not in request:
                 yield f"{route}: no longer takes {field}"
-            # The node applies the default scope; test_stored_data.py checks that it is the release's.
-            elif default not in (None, request[field][1]) and field.lstrip("?") != "scope":
+            elif default not in (None, request[field][1]):
                 yield f"{route}: default of {field} was {default}, is {request[field][1]}"
         for field, (is_required, _) in request.items():
             if is_required and "." not in field and not old_request.get(field, (False,))[0]:
                 yield f"{route}: needs {field}"
-        yield from (f"{route}: no longer returns {field}" for field in sorted(old_response - response))
+        yield from (f"{route}: no longer returns {field}" for field in sorted(old_response - response - announced))
 
 
-def test_routes_and_fields_hold(old_hub, new_hub):
+def test_routes_and_fields_hold(old_hub, new_hub, announced):
     old, new = (routes_of(hub.must("GET", "/openapi.json")) for hub in (old_hub, new_hub))
     assert "version" in old["GET /api/state/{key}"][1]
-    found = list(route_breaks(old, new))
+    found = list(route_breaks(old, new, announced))
     assert not found, "\n".join(found)
 
 

@@ -52,13 +52,6 @@ def check_federation(first, second):
         assert "Traceback" not in hub.log()
 
 
-def test_every_module_of_the_old_plugins_imports(site, probe):
-    packages = [each.name for each in site.iterdir() if each.is_symlink()]
-    found = probe(HEAD, "plugin_imports", packages, env={"PYTHONPATH": str(site)})
-    assert len(packages) >= 13
-    assert {module: why for module, why in found.items() if not why.startswith(str(site))} == {}
-
-
 @pytest.mark.parametrize(
     "strategies",
     [

@@ -1,17 +1,17 @@
-"""Programs and commands of a release work with a hub of the head, and the programs also with the head's libraries."""
+"""Programs and commands of a release work with a hub of the head, and the head's client with a hub of the release."""
 
 import json
 
 import pytest
 from release_hubs import Hub
-from releases import HEAD, RELEASES
+from releases import HEAD
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
 
 def test_an_old_client_works_at_a_new_hub(release, new_hub, probe):
     steps = probe(release, "client_program", [new_hub.routing, f"of-{release.name}"])
-    assert len(steps) == (3 if release.name == RELEASES[0] else 8)
+    assert len(steps) == 8
 
 
 def test_an_old_program_works_with_the_new_client(new_hub, probe):
@@ -31,12 +31,9 @@ def test_old_commands_work_at_a_new_hub(release, new_hub):
     assert "committed" in mpreg("propose", f"{key}-decided", "1")
 
 
-@pytest.mark.parametrize("release", RELEASES[:1], indirect=True)
-def test_an_old_program_runs_a_new_node(release, probe, tmp_path):
-    def run(installation):
-        folder = tmp_path / installation.name
-        folder.mkdir()
-        (folder / "hub.yaml").write_text(json.dumps(Hub(folder, "hub", "local").config))
-        return probe(installation, "node_program", str(folder / "hub.yaml"))
-
-    assert run(HEAD) == run(release)
+def test_a_new_client_works_at_an_old_hub(release, probe, tmp_path):
+    with Hub(tmp_path, "hub") as hub:
+        hub.start(release)
+        hub.wait()
+        hub.wait_for_quorum()
+        assert len(probe(HEAD, "client_program", [hub.routing, "of-head"])) == 8

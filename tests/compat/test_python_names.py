@@ -5,9 +5,6 @@ from releases import HEAD, public_modules
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
-NOT_CONSTRUCTED = {"mpreg_core.inside.Requests", "mpreg_core.sim.SimNode"}
-"""Classes that only mpreg instantiates, and whose constructors differ between the releases. Their attributes count."""
-
 
 def signature_breaks(old, new):
     """Why a call that fits `old` may not fit `new`, or may mean something else."""
@@ -47,22 +44,33 @@ def name_breaks(old, new):
             yield from (f".{member}: {why}" for why in signature_breaks(signature, new["members"][member]))
 
 
-def breaks(old, new):
+def without_announced(name, description, announced):
+    """Leave out the members and parameters that the changelog names, as in `Class.member`."""
+    members = {it: kind for it, kind in description.get("members", {}).items() if f"{name}.{it}" not in announced}
+    if signature := description.get("signature"):
+        signature = signature | {
+            "parameters": [it for it in signature["parameters"] if f"{name}.{it[0]}" not in announced]
+        }
+    return description | {"members": members, "signature": signature}
+
+
+def breaks(old, new, announced):
     for module, names in sorted(old.items()):
         if new[module] is None:
             yield f"{module}: is gone"
             continue
         for name, description in sorted(names.items()):
-            if f"{module}.{name}" in NOT_CONSTRUCTED:
-                description["signature"] = None
-            reasons = name_breaks(description, new[module][name]) if name in new[module] else ["is gone"]
+            if name in new[module]:
+                reasons = name_breaks(without_announced(name, description, announced), new[module][name])
+            else:
+                reasons = [] if name in announced else ["is gone"]
             yield from (f"{module}.{name}: {why}" for why in reasons)
 
 
-def test_public_names_and_signatures_hold(release, probe):
+def test_public_names_and_signatures_hold(release, probe, announced):
     described = probe(release, "python_names", public_modules(release.source))
     old = {module: names for module, names in described.items() if names is not None}  # pages make up some modules
     assert len(old["mpreg_core"]) > 100, "the probe has not found the release"
     new = probe(HEAD, "python_names", {module: list(names) for module, names in old.items()})
-    found = list(breaks(old, new))
+    found = list(breaks(old, new, announced))
     assert not found, "\n".join(found)

@@ -1,4 +1,4 @@
-"""Hubs and programs of 0.3.0 poll for the parts of streams and bodies. They work with those that push them."""
+"""Streams and bodies work between the hubs and programs of a release and those of the head."""
 
 from contextlib import ExitStack
 from itertools import product
@@ -7,15 +7,15 @@ from subprocess import PIPE
 
 import pytest
 from release_hubs import Hub
-from releases import HEAD, install
+from releases import HEAD
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
 PROGRAM = Path(__file__).parent / "probes/stream_program.py"
 
 
-def test_each_mix_of_caller_hubs_and_server_streams(tmp_path_factory):
-    releases, hubs, programs = {"new": HEAD, "old": install("2ff06b13", tmp_path_factory.mktemp("old"))}, {}, {}
+def test_each_mix_of_caller_hubs_and_server_streams(tmp_path_factory, release):
+    releases, hubs, programs = {"new": HEAD, "old": release}, {}, {}
     with ExitStack() as stack:
         for name, tier, parent in (("new", "global", None), ("old", "regional", "new")):
             hub = hubs[name] = Hub(tmp_path_factory.mktemp(name), name, tier)

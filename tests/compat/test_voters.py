@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 from release_hubs import Hub, until
-from releases import HEAD, install
+from releases import HEAD
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
@@ -14,8 +14,7 @@ def voters_at(hub):
     return hub.must("GET", "/api/consensus/status")["pools"][0]["voters"]
 
 
-def test_a_new_hub_that_restarts_while_one_of_two_old_ones_is_dead_keeps_its_vote(tmp_path):
-    release = install("b37f0c74", tmp_path / "installed")
+def test_a_new_hub_that_restarts_while_one_of_two_old_ones_is_dead_keeps_its_vote(tmp_path, release):
     with ExitStack() as stack:
         old, dead, new = hubs = [stack.enter_context(Hub(tmp_path, name)) for name in ("a-old", "b-dead", "c-new")]
         for hub in hubs:
@@ -35,14 +34,9 @@ def test_a_new_hub_that_restarts_while_one_of_two_old_ones_is_dead_keeps_its_vot
         old.wait_for_quorum()
 
 
-@pytest.fixture(scope="module")
-def without_learners(tmp_path_factory):
-    return install("6acfb0e5", tmp_path_factory.mktemp("installed"))
-
-
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 @pytest.mark.parametrize("joiner", ["old", "new"])
-def test_a_hub_joins_the_large_state_of_another_release_and_votes(tmp_path, without_learners, engine, joiner):
+def test_a_hub_joins_the_large_state_of_another_release_and_votes(tmp_path, release, engine, joiner):
     """With raft, it gets a snapshot of many chunks."""
     consensus = {"strategy": engine} | ({"snapshot_after": 16} if engine == "raft" else {})
 
@@ -53,13 +47,13 @@ def test_a_hub_joins_the_large_state_of_another_release_and_votes(tmp_path, with
         for hub in (first, second):
             hub.config["node"]["data_dir"] += f"-{hub.name}"
             hub.config["tiers"] = {"global": {"consensus": consensus}}
-        first.start(HEAD if joiner == "old" else without_learners)
+        first.start(HEAD if joiner == "old" else release)
         first.wait()
         first.wait_for_quorum()
         for number in range(50):
             put(first, f"k{number}", "x" * 50_000)
         second.knows(first)
-        second.start(without_learners if joiner == "old" else HEAD)
+        second.start(release if joiner == "old" else HEAD)
         second.wait()
         until(lambda: len(voters_at(first)) == len(voters_at(second)) == 2, "both vote")
         for writer, reader in ((second, first), (first, second)):

@@ -23,7 +23,7 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def releases(tmp_path_factory):
-    return [install(commit, tmp_path_factory.mktemp(commit)) for commit in RELEASES[-2:]]
+    return [install(commit, tmp_path_factory.mktemp(commit)) for commit in RELEASES]
 
 
 @pytest.fixture(scope="module")

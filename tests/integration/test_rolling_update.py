@@ -1,6 +1,7 @@
 """`mpreg rolling-update` restarts seven hubs one by one while programs ask all the time, and no request fails.
 
-What the programs have written meanwhile is there at the end. The hubs begin with this release, or with the one before.
+Each write and job that was acknowledged meanwhile is there at the end, and no lock is lost or has two holders. The hubs
+begin with this version, or with a release.
 """
 
 import os
@@ -17,13 +18,15 @@ import pytest
 import yaml
 from applications import Application
 from programs_that_meet import clients_of
-from releases import environment_of
+from releases import RELEASES, environment_of
 
-from mpreg_client import MpregError
+from mpreg_client import MpregError, sync
+from mpreg_core import __version__
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(400), pytest.mark.slow]
 
 SLOW_S = 10.0
+LEASE_S = 30.0
 UPDATE_S = 300
 
 
@@ -51,7 +54,7 @@ class Restarts:
         self.order.append(node.id)
         node.signal(signal.SIGTERM)
         assert node.ended(60) == 0
-        node.forget_env("PYTHONPATH")  # of an earlier release
+        node.forget_env("PYTHONPATH")  # of the release
         node.start()
 
     def __enter__(self):
@@ -70,7 +73,9 @@ class Load:
     def __init__(self, hubs):
         self.hubs, self.over, self.errors = hubs, threading.Event(), []
         self.quick = self.slow = 0
-        self.written = {}
+        self.written, self.decided, self.tokens = {}, {}, []
+        self.jobs_put, self.jobs_done = set(), set()
+        self.holders = 0
         self.longest_s = 0.0
         self.ready = threading.Event()
 
@@ -90,6 +95,9 @@ class Load:
             for place, client in enumerate(clients):
                 tasks.start_soon(self.ask_quickly, client, place)
                 tasks.start_soon(self.ask_slowly, client, place)
+                tasks.start_soon(self.record_errors, self.hold_a_lock, client, place)
+                tasks.start_soon(self.record_errors, self.take_turns, client)
+            tasks.start_soon(self.record_errors, self.work, clients[-1])
 
     async def serve(self, client, place):
         await client.serve(f"quick-{place}", self.answer)
@@ -123,6 +131,38 @@ class Load:
         """What is acknowledged must still be there at the end."""
         with suppress(MpregError):
             self.written[key] = (await client.state.put(key, key)).value
+        with suppress(MpregError):
+            self.decided[f"{key}-decided"] = (await client.state.put(f"{key}-decided", key, if_absent=True)).value
+        with suppress(MpregError):
+            await client.queue("jobs").put(key)
+            self.jobs_put.add(key)
+
+    async def record_errors(self, task, client, *args):
+        try:
+            await task(client, *args)
+        except MpregError as error:
+            self.errors.append((round(time.monotonic(), 2), task.__name__, client.hub, str(error)))
+
+    async def hold_a_lock(self, client, place):
+        async with client.lock(f"held-{place}", ttl=LEASE_S):
+            while not self.over.is_set():
+                await anyio.sleep(0.25)
+
+    async def take_turns(self, client):
+        while not self.over.is_set():
+            async with client.lock("shared", ttl=LEASE_S) as lock:
+                self.holders += 1
+                self.tokens.append((lock.token, self.holders))
+                await anyio.sleep(0.25)
+                self.holders -= 1
+
+    async def work(self, client):
+        while not self.over.is_set():
+            async for job in client.queue("jobs").work(within=LEASE_S, until_empty=True):
+                self.jobs_done.add(job.payload)
+                with suppress(MpregError):  # the job returns
+                    await job.ack()
+            await anyio.sleep(0.25)
 
     async def answer(self, request):
         return request.payload
@@ -154,10 +194,10 @@ with sync.Client(*sys.argv[1:]) as client:
 """A program of the release with which the hubs begin. It prints what fails, until its input ends."""
 
 
-@pytest.fixture(params=["this release", "2c48a603"])
+@pytest.fixture(params=["this version", *RELEASES])
 def release(request, tmp_path):
     """The environment of the release with which the hubs begin."""
-    return {} if request.param == "this release" else environment_of(request.param, tmp_path / "release")
+    return {} if request.param == "this version" else environment_of(request.param, tmp_path / "release")
 
 
 @pytest.fixture
@@ -192,7 +232,7 @@ def test_all_hubs_are_updated_one_by_one_and_no_request_fails(tools, federation,
     local = [f"127.0.0.1:{node.ports['routing_port']}" for node in federation.tier("local")]
     file = tmp_path / "update.yaml"
     first, *_, last = federation.tier("local")
-    assert (first.ask("GET", "/api/services")[0] == 404) is bool(release), "only this release has the catalog"
+    assert (first.get("/api/status")["node"]["version"] != __version__) is bool(release)
     with Restarts(federation) as restarts, Load(local) as load, Application("orders") as orders, ExitStack() as stack:
         body = {"id": "orders-1", "services": ["orders"], "endpoints": [orders.url]}
         assert first.ask("POST", "/api/registry/clusters", body)[0] == 201
@@ -217,6 +257,16 @@ def test_all_hubs_are_updated_one_by_one_and_no_request_fails(tools, federation,
     assert said == "orders-1\n"
     assert load.slow >= 4
     assert len(load.written) > 100
+    assert min(len(load.decided), len(load.jobs_put), len(load.tokens)) > 50
+    assert {node.get("/api/status")["node"]["version"] for node in federation.nodes.values()} == {__version__}
+    tokens, holders = zip(*load.tokens, strict=True)
+    assert (list(tokens), set(holders)) == (sorted(set(tokens)), {1})
+    with sync.Client(*local) as client:
+        assert {key: client.state.get(key, consistency="linearizable").value for key in load.decided} == load.decided
+        for job in client.queue("jobs").work(until_empty=True):
+            load.jobs_done.add(job.payload)
+            job.ack()
+    assert load.jobs_put - load.jobs_done == set()
     for node in federation.nodes.values():
         tools.until(lambda: not load.written.keys() - keys_of(node), 30, f"{node.id} has all writes")  # noqa: B023
     assert not file.with_name("update.yaml.progress").exists()

@@ -5,7 +5,6 @@
 
 import json
 import os
-import re
 import shlex
 import shutil
 import signal
@@ -274,24 +273,8 @@ class Operator:
         release, hub = self.rng.choice(self.releases), self.another_hub()
         self.stop(hub, how=signal.SIGTERM)
         shutil.copy(self.out / "ca/revoked.pem", self.hosts / hub)
-        text = (file := self.hosts / hub / "node.yaml").read_text()
-        if release.name == "2ff06b13":
-            config = self.with_current_secrets(hub)
-            for *path, key in (it.split(".") for it in keys_that_0_3_refuses()):
-                section = config
-                for name in path:
-                    section = section.get(name, {})
-                section.pop(key, None)
-            file.write_text(yaml.safe_dump(config))
         self.start(hub, release=release)
         words = "state get counter --consistency linearizable"
         until(lambda: not self.mpreg(words, None, at=hub).returncode, lambda: self.log(hub))
         self.stop(hub, how=signal.SIGTERM)
-        file.write_text(text)
         self.start(hub)
-
-
-def keys_that_0_3_refuses():
-    page = (HEAD.source / "docs/upgrade.md").read_text()
-    (step,) = re.findall(r"- Before you go back to 0\.3\.0, remove (.*?)\. ", page, re.DOTALL)
-    return re.findall(r"`([\w.]+)`", step)

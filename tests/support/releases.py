@@ -1,4 +1,4 @@
-"""Earlier releases of mpreg, taken from git, for processes that run them beside this one."""
+"""Releases of mpreg, taken from git, for processes that run them beside this one."""
 
 import io
 import os
@@ -17,8 +17,8 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-RELEASES = ("eea0af2", "2c48a603", "b37f0c74", "2ff06b13", "6acfb0e5")
-"""The commits of the releases that this one stays compatible with, oldest first."""
+RELEASES = ("f0e2b384",)
+"""The commits of the releases that this one works beside, oldest first."""
 
 TIMEOUT_S = 180
 
@@ -42,11 +42,7 @@ def environment_of(commit, folder):
     for project in paths:  # its metadata hides that of the distributions here which have the same name
         if (project / "pyproject.toml").exists():
             register(project, folder)
-    return {"PYTHONPATH": os.pathsep.join(map(str, paths)), "PYTHONSAFEPATH": "1", "MPREG_PLUGINS_BLOCK": "mpreg-node"}
-
-
-SERVERS = ("celery", "gunicorn", "uvicorn")
-"""Third-party commands with which a release's tests run programs. They must import that release."""
+    return {"PYTHONPATH": os.pathsep.join(map(str, paths)), "PYTHONSAFEPATH": "1"}
 
 
 @dataclass(frozen=True)
@@ -108,14 +104,8 @@ def install(commit, folder):
             script = installation.python.with_name(name)
             script.write_text(f"#!{installation.python}\nfrom {module} import {function}\nexit({function}())\n")
             script.chmod(0o755)
-    for name in SERVERS:
-        if (script := Path(sysconfig.get_path("scripts"), name)).exists():
-            program = script.read_text().partition("\n")[2]
-            (copy := installation.python.with_name(name)).write_text(f"#!{installation.python}\n{program}")
-            copy.chmod(0o755)
     paths = [project.parent if (project / "__init__.py").exists() else project for project in projects]
-    if (source / "contrib/mpreg/__init__.py").exists():  # the package of the root's distribution
-        paths.append(source / "contrib")
+    paths.append(source / "contrib")  # the package of the root's distribution
     (site / "mpreg.pth").write_text("".join(f"{path}\n" for path in paths))
     return installation
 
@@ -138,28 +128,24 @@ def register(project, site):
 def public_modules(source):
     """Module -> its public names, as a release's reference lists them and its pages import them. `*`: its exports."""
     modules = defaultdict(list)
-    reference = source / "docs/reference/python.md"
-    if reference.exists():
-        module = None
-        for line in reference.read_text().splitlines():
-            if line.startswith("## "):
-                module = None
-            elif found := re.search(r"`from ([\w.]+) import NAME`", line):
-                module = found[1]
-            elif found := re.match(r"#+ `(mpreg[\w.]*)`|\| `(mpreg\w*\.[\w.]+)` \|", line):
-                modules[found[1] or found[2]].append("*")
-            elif module and (found := re.match(r"\| `(\w+)` \|", line)):
-                modules[module] += ["*", found[1]]
-        stubs = [stub.parent.name for stub in source.glob("plugins/*/mpreg_*/__init__.pyi")]
-        for module in (*stubs, "mpreg_client.sync", "mpreg_testkit"):
-            modules[module].append("*")
-    else:
-        modules.update({f"mpreg_core{part}": ["*"] for part in ("", ".client", ".sim", ".testing")})
+    module = None
+    for line in (source / "docs/reference/python.md").read_text().splitlines():
+        if line.startswith("## "):
+            module = None
+        elif found := re.search(r"`from ([\w.]+) import NAME`", line):
+            module = found[1]
+        elif found := re.match(r"#+ `(mpreg[\w.]*)`|\| `(mpreg\w*\.[\w.]+)` \|", line):
+            modules[found[1] or found[2]].append("*")
+        elif module and (found := re.match(r"\| `(\w+)` \|", line)):
+            modules[module] += ["*", found[1]]
+    stubs = [stub.parent.name for stub in source.glob("plugins/*/mpreg_*/__init__.pyi")]
+    for module in (*stubs, "mpreg_client.sync", "mpreg_testkit"):
+        modules[module].append("*")
     for page in (source / "README.md", *source.glob("docs/**/*.md")):
         if page.parent.name != "decisions":
             for module, names in re.findall(r"^from (mpreg[\w.]*) import ([\w, ]+)$", page.read_text(), re.M):
                 modules[module] += [name.split()[0] for name in names.split(",")]
-    guide = source / ("contrib" if (source / "contrib/mpreg/__init__.py").exists() else "contrib/mpreg")
+    guide = source / "contrib"
     for file in guide.glob("mpreg/**/*.py"):
         parts = file.relative_to(guide).with_suffix("").parts
         if "demo" not in parts:

@@ -1,10 +1,11 @@
-"""A program as users of the releases wrote it. Input: a hub, and a name for its keys. Output: the steps that ran."""
+"""A program as the manual shows it. Input: a hub, and a name for its keys. Output: the steps that ran."""
 
 import json
 import sys
 
 import anyio
-import mpreg_core.client as library
+
+import mpreg_client as library
 
 
 async def request(client, name):
@@ -46,7 +47,6 @@ async def serve(client, name):
         library.reply_body(client, f"{name}.fetch", "a", timeout=30.0) as body,
     ):
         assert sum([len(part) async for part in body]) == 2_000_000
-        assert getattr(body, "ended", True)
 
 
 async def state(client, name):
@@ -82,10 +82,8 @@ async def propose(client, name):
 
 
 async def main(hub, name):
-    """Each step has the name of a method that it needs. A release without that method skips the step."""
     async with library.Client(hub, connect_timeout=30.0) as client:
         steps = (request, publish, serve, state, counter, lock, queue, propose)
-        steps = [step for step in steps if hasattr(client, step.__name__)]
         for step in steps:
             await step(client, name)
     return [step.__name__ for step in steps]

@@ -74,11 +74,11 @@ def names_of(path, wanted):
         return None
     found = {}
     for name in {*wanted, *(exports_of(module) if "*" in wanted else ())}:
-        if not name.startswith("_") and hasattr(module, name):
+        with warnings.catch_warnings(record=True, action="always") as said:  # a name that warns is on its way out
+            is_public = not name.startswith("_") and hasattr(module, name)
+        if is_public and not said:
             found[name] = describe(getattr(module, name))
     return found
 
 
-if __name__ == "__main__":
-    warnings.simplefilter("ignore", DeprecationWarning)
-    json.dump({path: names_of(path, wanted) for path, wanted in json.load(sys.stdin).items()}, sys.stdout)
+json.dump({path: names_of(path, wanted) for path, wanted in json.load(sys.stdin).items()}, sys.stdout)
