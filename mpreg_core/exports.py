@@ -9,14 +9,9 @@ from importlib import import_module
 from pkgutil import get_data
 from typing import Any
 
-from mpreg_core import deprecation
-
 
 def lazy_exports(namespace: dict[str, Any]) -> tuple[dict[str, str], Callable[[str], object], Callable[[], list[str]]]:
-    """Return the module of each exported name, `__getattr__` and `__dir__` for the package with these `globals()`.
-
-    `__getattr__` also resolves the package's deprecated names.
-    """
+    """Return the module of each exported name, `__getattr__` and `__dir__` for the package with these `globals()`."""
     package = namespace["__name__"]
     stub = get_data(package, "__init__.pyi")  # the package may be in a zip file
     assert stub is not None
@@ -27,10 +22,7 @@ def lazy_exports(namespace: dict[str, Any]) -> tuple[dict[str, str], Callable[[s
             namespace[name] = getattr(import_module(home[name]), name)
             return namespace[name]
         if name == "__all__":
-            return [*home, *deprecation.names_in(package)]
-        # `from package import module` asks here first. That must not load the tables of aliases.
-        if name.startswith("_") or deprecation.find_source(f"{package}.{name}", namespace["__path__"]):
-            raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        return deprecation.resolve(package, name)
+            return [*home]
+        raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
     return home, load, lambda: [*namespace, *home]

@@ -71,7 +71,7 @@ def look_into(folder: Path) -> None:
     listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard"]
     listed = subprocess.check_output(listing, cwd=source, text=True).split()
     own = [path for path in listed if (source / path).exists() and not re.match(NOT_CODE, path)]
-    code = {f"{source.name}/{path}" for path in own} | {path.name for path in folder.glob("legacy/*.py")}
+    code = {f"{source.name}/{path}" for path in own}
     code |= {f"mpreg/sync/{path.name}" for path in folder.glob("alias/*.*")}
     with ZipFile(wheel) as archive:
         about = {"METADATA", "WHEEL", "RECORD", "entry_points.txt", "licenses/LICENSE"}

@@ -19,7 +19,6 @@ from mpreg_core.api.members import Status as MemberStatus
 from mpreg_core.api.messages import Body, Json, Message, MessagesApi, Payload, Value, typed_node_request
 from mpreg_core.api.state import DEFAULT_SCOPE, Decision, Scope, StateApi
 from mpreg_core.api.traces import TraceView
-from mpreg_core.compat import warn_renamed
 from mpreg_core.contracts.consensus import CatchUp
 from mpreg_core.contracts.events import Event, Occurrence
 from mpreg_core.contracts.members import Member
@@ -591,21 +590,6 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
             await node.register(Cluster(id="db-1", services=["db"]))
             await node.set_tags("db-1", {"role": "primary"})
         """
-
-    async def register_cluster(self, cluster: Cluster) -> Cluster:
-        """Deprecated: use `register`."""
-        warn_renamed("register_cluster", "register")
-        return await self.register(cluster)
-
-    async def deregister_cluster(self, cluster: str) -> None:
-        """Deprecated: use `deregister`."""
-        warn_renamed("deregister_cluster", "deregister")
-        await self.deregister(cluster)
-
-    async def heartbeat_cluster(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
-        """Deprecated: use `heartbeat`."""
-        warn_renamed("heartbeat_cluster", "heartbeat")
-        return await self.heartbeat(cluster, load=load, status=status)
 
     def topology(self) -> dict[str, Any]:
         """Describe the topology that this node knows, without a network call.

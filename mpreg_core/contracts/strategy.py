@@ -4,16 +4,14 @@ contexts.
 A machine gets a narrow, frozen context and no host object, so it cannot bypass the contract.
 """
 
-import warnings
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from random import Random
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar
 
 from msgspec import Struct
 
 from mpreg_core.api.headers import check_headers
-from mpreg_core.compat import LegacySecureTransport, takes_no_context
 from mpreg_core.contracts.balancer import Balancer, BalancerContext
 from mpreg_core.contracts.consensus import ConsensusEngine
 from mpreg_core.contracts.events import Closed, Decided
@@ -22,7 +20,7 @@ from mpreg_core.contracts.gossip import GossipStrategy, Replica
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.outside import CompanionContext, Outside
 from mpreg_core.contracts.router import Router
-from mpreg_core.contracts.transport import Tls, Transport, TransportContext
+from mpreg_core.contracts.transport import Transport, TransportContext
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.ids import Family, PoolId, PoolTier
 
@@ -197,8 +195,6 @@ class TransportSpec[OptionsT: Struct](StrategySpec[OptionsT]):
       others the node has a transport over sockets as well. `listen` is then the address by which others know the node.
     - `encrypts`: it uses the certificates in its context. Otherwise `security.tls_enabled` refuses it.
     - `backends`: the event loops on which it runs.
-    - `create_secure`: deprecated. A transport whose `create` takes only its options is made by
-      `create_secure(options, tls)` if the node has certificates. It `encrypts` only if it has this factory.
     """
 
     family: ClassVar[Family] = "transport"
@@ -206,22 +202,6 @@ class TransportSpec[OptionsT: Struct](StrategySpec[OptionsT]):
     proves_source: bool = False
     encrypts: bool = False
     backends: tuple[str, ...] = ("asyncio", "trio")
-    create_secure: Callable[[OptionsT, Tls], Transport] | None = None
-
-    def __post_init__(self) -> None:
-        if self.create_secure is not None or takes_no_context(self.create):
-            text = f"transport {self.name}: use create(context, options) and context.tls, not create(options)"
-            warnings.warn(f"{text} and create_secure(options, tls)", DeprecationWarning, stacklevel=3)
-            object.__setattr__(self, "proves_source", True)  # that form of the contract knew only sockets
-            object.__setattr__(self, "encrypts", self.create_secure is not None)
-
-    def build(self, context: TransportContext, options: OptionsT) -> Transport:
-        """Make the transport with the factory that fits the context."""
-        if self.create_secure is not None and context.tls is not None:
-            return cast("Transport", LegacySecureTransport(self.create_secure(options, context.tls)))
-        if takes_no_context(self.create):
-            return cast("Callable[[OptionsT], Transport]", self.create)(options)
-        return self.create(context, options)
 
 
 AnyFailureDetectorSpec = FailureDetectorSpec[Any, Any]

@@ -43,13 +43,6 @@ class FrameSink(Protocol):
         A node with TLS drops what other nodes say without it, or under another id.
         """
 
-    def on_identified(self, source: Endpoint, identity: Identity | None) -> None:
-        """Deprecated: pass `identity` to `on_frames`. Only a transport from `create_secure` reports it here.
-
-        A peer has opened a connection to the routing plane, and shown a certificate or none. Call this before the
-        connection's first frames.
-        """
-
     def screen(self, plane: Plane, datagrams: Sequence[Datagram]) -> Sequence[Datagram]:
         """Return the datagrams that may be authentic. Drop the others, and count them by `on_dropped`.
 

@@ -39,7 +39,7 @@ def features(names: str) -> tuple[str, ...]:
 # Lowest first. A module belongs to the longest name that it begins with. It may import its own layer and those below.
 PURE_LAYERS = (
     below("mpreg_core", "backoff errors ids names signatures units limits __version__"),
-    below("mpreg_core", "api compat contracts frames hookspecs"),
+    below("mpreg_core", "api contracts frames hookspecs"),
     ("mpreg_core", "mpreg_core.toolbox"),
     below("mpreg_client", "compat.switches values"),
     below("mpreg_client", "calls.states messages.trie shortcuts wire __version__"),
@@ -70,7 +70,7 @@ IMPURE_LAYERS = (
     below("mpreg_client", "calls"),
     below("mpreg_client", "federation"),
     below("mpreg_client", "client"),
-    ("mpreg_client", *below("mpreg_client", "aliases sync")),
+    ("mpreg_client", *below("mpreg_client", "sync")),
     node("config storage"),
     node("plugins observe"),
     node("security"),
@@ -79,7 +79,6 @@ IMPURE_LAYERS = (
     node("assembly"),
     ("mpreg_node", *node("api")),
     node("builtin"),
-    node("aliases"),
 )
 LEVEL = {name: level for level, names in enumerate((*PURE_LAYERS, *IMPURE_LAYERS)) for name in names}
 PACKAGES = ("mpreg_core", "mpreg_client", "mpreg_node")
@@ -259,7 +258,7 @@ def plugin_complaints(source: str, module: str, *, is_package: bool = False, is_
         ("mpreg_node.features.locks.leases", "async def renew(): ...", "pure"),
         ("mpreg_node.features.locks.leases", "from mpreg_node import FeatureContext", "a layer above"),
         ("mpreg_node.features.swap.feature", "if TYPE_CHECKING:\n    import mpreg_node.plan", "a layer above"),
-        ("mpreg_node.api.node", "from mpreg_node.aliases import ALIASES", "a layer above"),
+        ("mpreg_node.api.node", "from mpreg_node.builtin.locks import api", "a layer above"),
         ("mpreg_node.features.loose_file", "", "has no layer"),
         ("mpreg_node.helpers.text", "", "has no layer"),
     ],

@@ -1,7 +1,5 @@
 """The program `mpreg`, and the operators' commands."""
 
-import mpreg_core.deprecation  # noqa: F401  # resolves the old names of these modules
-
 PUBLIC_MODULES = {
     "mpreg_cli.program.dashboard": "for commands of plugins: the dashboard in one file, for what is over",
     "mpreg_cli.program.exits": "for commands of plugins: exit codes, and how a command ends with an error",

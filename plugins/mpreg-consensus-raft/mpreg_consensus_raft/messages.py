@@ -1,11 +1,9 @@
 """Raft's wire messages, all sent by stream. They are positional; fields may only be appended, with defaults."""
 
-import warnings
-from typing import TYPE_CHECKING, Annotated, TypeAlias
+from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
-from mpreg_consensus_raft.aliases import ALIASES
 from mpreg_core import Member, NodeId, Proposal
 
 WIRE = 3
@@ -223,13 +221,3 @@ def highest(message: RaftMessage) -> int:
     if type(message) is AppendEntries:
         return max([each.proposal.above for each in message.entries if each.proposal is not None] + [message.term])
     return getattr(message, "term", 0)
-
-
-if not TYPE_CHECKING:
-
-    def __getattr__(name: str) -> object:
-        new = ALIASES.get(f"{__name__}:{name}")
-        if new is None:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        warnings.warn(f"{__name__}.{name} is deprecated; use {new.replace(':', '.')}", DeprecationWarning, stacklevel=2)
-        return globals()[new.partition(":")[2]]

@@ -6,14 +6,12 @@ Digest -> DigestMismatch -> Stamps -> Gossip    anti-entropy with any member
 Offer -> Fetch -> Gossip, Fetched               large items and long repairs, since wire version 2
 """
 
-import warnings
-from typing import TYPE_CHECKING, Annotated, get_args
+from typing import Annotated, get_args
 
 from msgspec import Meta, Struct
 
 from mpreg_core import DIGEST_FANOUT, Item
 from mpreg_core.toolbox import Fetch, Fetched, Offer
-from mpreg_gossip_plumtree.aliases import ALIASES
 
 PROTOCOL, WIRE = "plumtree", 2
 
@@ -109,13 +107,3 @@ PlumtreeMessage = (
     Neighbor | NeighborResponse | Disconnect | Gossip | IHave | Graft | Prune | Digest | DigestMismatch | Stamps
 ) | (Offer | Fetch | Fetched)
 MESSAGES: tuple[type[PlumtreeMessage], ...] = get_args(PlumtreeMessage)
-
-
-if not TYPE_CHECKING:
-
-    def __getattr__(name: str) -> object:
-        new = ALIASES.get(f"{__name__}:{name}")
-        if new is None:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        warnings.warn(f"{__name__}.{name} is deprecated; use {new.replace(':', '.')}", DeprecationWarning, stacklevel=2)
-        return globals()[new.partition(":")[2]]

@@ -132,7 +132,7 @@ def carrier(plan: Plan, chosen: Chosen) -> Transport:
         dual_stack=plan.dual_stack,
     )
     with as_plugin_error(chosen):
-        made: Transport = spec.build(context, chosen.options)
+        made: Transport = spec.create(context, chosen.options)
         return made
 
 

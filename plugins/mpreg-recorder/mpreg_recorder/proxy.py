@@ -13,7 +13,6 @@ from typing import Any
 
 from msgspec import Struct
 
-from mpreg_core.deprecation import renamed
 from mpreg_recorder.chunks import FRAME_HEAD_BYTES, zero_chunks
 from mpreg_recorder.input_log import (
     ANSWER,
@@ -134,7 +133,6 @@ class NodeProxy:
     """
 
     state: Any
-    clusters = renamed("registrations")
 
     def __init__(self, log: InputLog, core: Any, on_end: Callable[[], object] = lambda: None) -> None:
         self._input_log, self._core = log, core

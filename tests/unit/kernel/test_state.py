@@ -131,15 +131,3 @@ def test_a_node_that_drains_takes_nothing_new_and_finishes_bodies_until_it_stops
     state = fed.world.nodes["g"].core.state
     state.phase = life
     assert (state.refuses("pay"), state.refuses(f"{PARTS}pay")) == (new, part_of_an_open_body)
-
-
-@pytest.mark.slow
-def test_renamed_attributes_and_methods_still_work_and_warn(federation):
-    state = federation().add("g", "global", "us", None).core.state
-    with pytest.warns(DeprecationWarning, match="NodeState.set_life is deprecated; use set_phase"):
-        state.set_life("draining")
-    with pytest.warns(DeprecationWarning, match="NodeState.life is deprecated; use phase"):
-        assert state.life == state.phase == "draining"
-    with pytest.warns(DeprecationWarning, match="use phase"):
-        state.life = "stopped"
-    assert state.phase == "stopped"

@@ -67,14 +67,3 @@ def test_plans_that_change_all_the_time_take_no_more_room() -> None:
         timers.set(turn % 10, 10**6 - turn)
     assert len(timers._heap) <= 2 * 10 + STALE_MAX
     assert len(list(timers.pop_due(10**6))) == 10
-
-
-def test_the_deprecated_agenda_still_works() -> None:
-    with pytest.warns(DeprecationWarning, match="Agenda"):
-        from mpreg_core.inside import Agenda
-    agenda = Agenda[str](list)
-    assert agenda
-    for name in "abca":
-        agenda.plan(name, 5)
-    agenda.drop("c")
-    assert (agenda.due_ns, list(agenda.due(5)), agenda.due_ns) == (5, ["b", "a"], NEVER_NS)

@@ -1,7 +1,1 @@
 """Durable job queues, for producers and workers."""
-
-from functools import partial
-
-from mpreg_core.deprecation import resolve
-
-__getattr__ = partial(resolve, __name__)  # a module had this name

@@ -5,7 +5,6 @@ from functools import partial
 from typing import Any
 
 from mpreg_core.api.clusters import ClusterStatus
-from mpreg_core.deprecation import renamed
 from mpreg_core.ids import ClusterId
 from mpreg_node.compat.service_summaries import LegacySummaries
 from mpreg_node.features.clients.clients import Clients
@@ -58,13 +57,6 @@ from mpreg_node.kernel.state import NodeState
 
 class NodeCore(Kernel):
     """The machine that drivers run. For a command: `step`, call a feature, `finish`."""
-
-    brought = renamed("plugin_features")
-    bring = renamed("add_plugin_features")
-    clusters = renamed("registrations")
-    homing = renamed("failback")
-    lending = renamed("handoff")
-    twins = renamed("id_conflicts")
 
     def __init__(self, settings: NodeSettings, parts_of: PartsOf) -> None:
         state = NodeState(settings, parts_of)

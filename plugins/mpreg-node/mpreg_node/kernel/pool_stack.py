@@ -14,7 +14,6 @@ from mpreg_core.contracts.consensus import CatchUp, Voters
 from mpreg_core.contracts.events import ChannelRefused, Delivered, LeaderChanged, MemberChanged, RoundTrip, Verdict
 from mpreg_core.contracts.gossip import URGENT, Item
 from mpreg_core.contracts.members import Address, Member
-from mpreg_core.deprecation import renamed
 from mpreg_core.ids import Family, NodeId, PoolId, PoolTier
 from mpreg_core.limits import ITEM_BYTES_MAX, POOL_KEYS_MAX, REAP_AFTER_NS
 from mpreg_core.names import Endpoint
@@ -106,8 +105,6 @@ class PoolStack:
       engine or its leader last changed.
     - `published`: this node's last kept item, for the gossip probe. The engine probe sets `engine_failure`.
     """
-
-    unheard = renamed("unverified")
 
     def __init__(
         self,

@@ -13,10 +13,8 @@ from msgspec import Struct
 from mpreg_client.wire.services import CONTINUED
 from mpreg_core.api.identity import Identity
 from mpreg_core.api.state import Scope
-from mpreg_core.compat import UNNAMED_NODE
 from mpreg_core.contracts.events import Closed, Event, FrameDropped, NodeStateChanged, Occurrence
 from mpreg_core.contracts.members import GRAVITY, Address, Member, NetworkCoordinates, Speaks
-from mpreg_core.deprecation import renamed
 from mpreg_core.errors import UnavailableError
 from mpreg_core.frames.codec import FrameError, encode_fields
 from mpreg_core.ids import (
@@ -114,9 +112,6 @@ class NodeState:
     - `system_offset_ns`: the system clock minus `now_ns`. `features/state/clock.py` derives `wall_offset_ns` from it,
       and sets `has_majority_time`. It is told of a change by `on_system_clock`.
     """
-
-    life = renamed("phase")
-    set_life = renamed("set_phase")
 
     def __init__(self, settings: NodeSettings, parts_of: PartsOf) -> None:
         self.settings = replace(settings, records={})  # the journals have them
@@ -318,7 +313,7 @@ class NodeState:
         if not self.settings.secured:
             return
         owner, certified = (self.shown.node, self.shown.tier) if self.shown is not None else ("", "")
-        if owner != name and self.shown != UNNAMED_NODE:
+        if owner != name:
             raise FrameError(IMPOSTOR, f"expected the certificate of node {name[:100]!r}, got that of node {owner!r}")
         if certified and member is not None and member.tier != certified:
             why = (

@@ -5,7 +5,6 @@ core, and its replies straight out again, without a queue between.
 """
 
 import logging
-import warnings
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
@@ -232,10 +231,6 @@ class Driver:
             actions = self.core.on_frames(clock.now_ns(), plane, source, burst, lane, identity)
             if actions or not self.core.was_refused:  # a flood of forged frames must cost little
                 self.carry_out(actions)
-
-    def on_identified(self, source: Endpoint, identity: Identity | None) -> None:
-        """From a transport with a context, whose report does not count. `IdentifyingSink` serves the others."""
-        warnings.warn("on_identified has no effect here: pass identity to on_frames", DeprecationWarning, stacklevel=2)
 
     def screen(self, plane: Plane, datagrams: Sequence[Datagram]) -> Sequence[Datagram]:
         """From the transport."""

@@ -189,7 +189,6 @@ class TransportSink:
         self._transports = transports
         self._transport = transport
         self.on_frames = driver.on_frames
-        self.on_identified = driver.on_identified
         self.screen = driver.screen
         self.on_closed = driver.on_closed
         self.on_dropped = driver.on_dropped

@@ -51,9 +51,6 @@ class Sink:
         self.sources |= {bytes(frame): source for frame in frames if len(frame) < NAME_BYTES}
         self.lanes.add(lane)
 
-    def on_identified(self, source: Endpoint, identity: Identity | None) -> None:
-        """Ignored: the checks run without TLS."""
-
     def screen(self, plane: Plane, datagrams: Sequence[Any]) -> Sequence[Any]:
         """All are worth a look."""
         return datagrams

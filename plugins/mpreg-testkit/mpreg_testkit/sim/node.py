@@ -57,8 +57,3 @@ class SimNode:
     bytes_sent: int = 0
     handling_s: dict[str, float] = field(default_factory=dict)
     applications: dict[str, Application] = field(default_factory=dict)
-
-    @property
-    def stopped(self) -> str:
-        """Deprecated: why the node stopped its own process. Always empty, because a node no longer does that."""
-        return ""

@@ -26,7 +26,6 @@ from msgspec import structs
 
 from mpreg_core.contracts.events import MemberChanged, NodeStateChanged, PoolJoined, PoolLeft, SuccessionChanged
 from mpreg_core.contracts.members import Member
-from mpreg_core.deprecation import renamed
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import BREAKDOWN_BYTES_MAX, REAP_AFTER_NS
 from mpreg_core.names import BODY
@@ -111,8 +110,6 @@ class Directory(Feature, Timer):
     `_ejected` has, by service, the local instances and the members whose circuit breaker is open here. They are
     advertised as ejected. `on_local` is called when a local instance changes.
     """
-
-    own_clusters = renamed("count_own")
 
     def __init__(self, state: NodeState, tables: Tables, instances: Instances) -> None:
         self._state = state

@@ -15,7 +15,6 @@ from mpreg_client.wire.instance_checks import check_instance, check_reason, plac
 from mpreg_core.api.clusters import NODE_SERVICE, Cluster
 from mpreg_core.contracts.events import ClusterChanged, ClusterMisplaced
 from mpreg_core.contracts.members import great_circle_km
-from mpreg_core.deprecation import renamed
 from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError, ProtocolError, UnavailableError
 from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import ClusterId, NodeId
@@ -113,8 +112,6 @@ class RegistrationStore(Feature):
       called for each new one. An id that has tombstones may also be in `deregistered`.
     - `observers` are called at once for each change. `copies` returns other hubs' registrations of an id.
     """
-
-    keeping = renamed("journaled")
 
     def __init__(self, state: NodeState) -> None:
         self._state = state

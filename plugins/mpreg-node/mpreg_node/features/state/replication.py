@@ -17,7 +17,6 @@ from mpreg_core.api.state import PolicyName, Scope, StateChange, StateEntry
 from mpreg_core.contracts.events import StateChanged
 from mpreg_core.contracts.gossip import NORMAL, Item
 from mpreg_core.contracts.merge import MergeFunction
-from mpreg_core.deprecation import renamed
 from mpreg_core.errors import MpregError, NotFoundError, PayloadTooLargeError, UnavailableError
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_node.crdt.clock import Stamp
@@ -83,8 +82,6 @@ def _is_expected(pool: PoolId, engine: EngineProgress, key: str) -> bool:
 
 class Replication(Feature):
     """The node's replicated keys. `first_revision` is the store's revision when this process began to serve."""
-
-    keeping = renamed("journaled")
 
     def __init__(self, state: NodeState) -> None:
         self._state = state

@@ -23,7 +23,6 @@ from mpreg_client.wire.retries import Retry, decide_retry
 from mpreg_client.wire.selectors import Selector
 from mpreg_client.wire.services import NEVER_REPEATED, UNCOUNTED, WAITS
 from mpreg_core.contracts.events import MemberChanged
-from mpreg_core.deprecation import renamed
 from mpreg_core.frames.codec import Envelope, MessageDecoder
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import DEDUPE_BYTES_MAX, DEDUPE_IDS_MAX, ERROR_CHARACTERS_MAX, HOPS_MAX, REQUEST_TIMEOUT_S_MAX
@@ -84,10 +83,6 @@ class Requests(Feature):
 
     `on_ignored_reply` gets the sender and the id of a cancellation that has crossed the reply.
     """
-
-    locating = renamed("locator")
-    notes = renamed("log")
-    sending = renamed("dispatcher")
 
     def __init__(
         self,

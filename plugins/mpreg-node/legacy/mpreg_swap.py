@@ -1,7 +1,0 @@
-"""Deprecated: this package is now `mpreg_node.features.swap`."""
-
-import sys
-
-from mpreg_core.deprecation import forward
-
-forward(sys.modules[__name__])
