@@ -38,7 +38,7 @@ def extract(commit, folder, *paths):
 def environment_of(commit, folder):
     """The variables with which a Python process imports that release in place of this one."""
     extract(commit, folder, "mpreg_core", "plugins", "contrib", "pyproject.toml")
-    paths = (folder, *sorted(folder.glob("plugins/*")), *sorted(folder.glob("contrib/mpreg*")))
+    paths = (folder, *sorted(folder.glob("plugins/*")), folder / "contrib")
     for project in paths:  # its metadata hides that of the distributions here which have the same name
         if (project / "pyproject.toml").exists():
             register(project, folder)
