@@ -22,6 +22,9 @@ GRACE_S = 0.4
 
 BACKLOG = 256
 
+HYPERCORN = "hypercorn[trio]>=0.19.2,<0.20"
+"""The requirement of the extra `trio`."""
+
 
 async def bind(endpoint: Endpoint, setting: str, *, dual_stack: bool = False) -> socket.socket:
     """Listen on the endpoint. `setting` is the configuration key that moves it. Raises `TransportError`.
@@ -119,6 +122,6 @@ def server_for(backend: str) -> Callable[[Guard, socket.socket, Tls | None, anyi
     try:
         from mpreg_admin_http.server.trio_server import serve_trio
     except ImportError:
-        message = "the trio backend needs hypercorn: install the package hypercorn, or run with --backend asyncio"
+        message = f"the trio backend needs hypercorn: install '{HYPERCORN}', or run with --backend asyncio"
         raise ConfigError(message) from None
     return serve_trio

@@ -1,7 +1,8 @@
 """The HTTP server on trio: hypercorn's connections under a nursery of our own.
 
-hypercorn's `serve` writes in a shielded scope, so one client that does not read would keep it from ever ending. Here
-the streams are tracked, and closed in the end.
+hypercorn's documented `serve` accepts the connections itself, so it allows no limit on them, and no certificate that
+is renewed. It also writes in a shielded scope, so one client that does not read would keep it from ever ending.
+The classes used here are not documented. Therefore the extra `trio` names the releases that were tested.
 """
 
 import logging
@@ -11,11 +12,11 @@ from typing import Any, cast
 
 import anyio
 import trio
+from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
-from hypercorn.typing import ConnectionState
-from hypercorn.utils import wrap_app
+from hypercorn.utils import ClientDisconnectedError
 
 from mpreg_admin_http import bounds
 from mpreg_admin_http.asgi.guard import Guard
@@ -28,10 +29,14 @@ _log = logging.getLogger("mpreg_admin_http.trio_server")
 def _keep_record(record: logging.LogRecord) -> bool:
     """Give a log record of hypercorn its event name. Return False if any client can cause the record.
 
-    If junk comes after a request, hypercorn closes the stream while it still writes to it.
+    If junk comes after a request, hypercorn closes the stream while it still writes to it. A response to a client that
+    has left raises `ClientDisconnectedError`.
     """
     record.event = "HttpBroke"
-    return not (record.exc_info and isinstance(record.exc_info[1], trio.BusyResourceError))
+    if not (record.exc_info and (error := record.exc_info[1])):
+        return True
+    _, others = BaseExceptionGroup("", [error]).split((trio.BusyResourceError, ClientDisconnectedError))
+    return others is not None
 
 
 _request_log = logging.getLogger(f"{__name__}.requests")  # hypercorn's own one may be in use by the program
@@ -56,6 +61,24 @@ async def serve_trio(
         open_ones.cancel_scope.cancel()
 
 
+class _NoHalfClose:
+    """A stream that reports the end of its input as a lost client, as uvicorn does.
+
+    hypercorn takes it for a half-close. A response that streams would then hold its subscription until a write fails.
+    """
+
+    def __init__(self, stream: trio.abc.Stream) -> None:
+        self._stream = stream
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+    async def receive_some(self, max_bytes: int) -> bytes | bytearray:
+        if received := await self._stream.receive_some(max_bytes):
+            return received
+        raise trio.BrokenResourceError("the client has closed the connection")
+
+
 class _Server:
     """The open connections of one listener."""
 
@@ -63,8 +86,7 @@ class _Server:
         self._tls = tls
         self._limiter = app.connections
         self._config = _config()
-        # hypercorn's own types for ASGI are stricter than Starlette's
-        self._app = wrap_app(cast("Any", app), self._config.wsgi_max_body_size, "asgi")
+        self._app = ASGIWrapper(cast("Any", app))  # hypercorn's own types for ASGI are stricter than Starlette's
         self._context = WorkerContext(None)
         self._streams: set[trio.SocketStream] = set()
         self._idle = trio.Event()
@@ -76,14 +98,14 @@ class _Server:
             address = stream.socket.getpeername()[:2]
             bounds.end_if_unread(cast("socket.socket", stream.socket))
             with self._limiter.hold(address, stream.socket.close):
-                state = ConnectionState({"certificate": None})
+                state: Any = {"certificate": None}
                 secured: trio.SocketStream | trio.SSLStream[trio.SocketStream] = stream
                 if self._tls is not None:
                     secured = trio.SSLStream(stream, self._tls.incoming("routing"), server_side=True)
                     with trio.fail_after(bounds.HEAD_S):
                         await secured.do_handshake()
                     state["certificate"] = certificate_of(secured._ssl_object)
-                await TCPServer(self._app, self._config, self._context, cast("Any", state), cast("Any", secured))
+                await TCPServer(self._app, self._config, self._context, state, cast("Any", _NoHalfClose(secured)))
         except OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError:
             # The client has disconnected, was evicted, or does not speak TLS.
             await trio.aclose_forcefully(stream)

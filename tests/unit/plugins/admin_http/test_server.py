@@ -5,12 +5,15 @@ import logging
 import socket
 import sys
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, nullcontext, suppress
+from importlib.metadata import requires
 
 import anyio
 import httpx2
 import msgspec
 import pytest
 from anyio.streams.buffered import BufferedByteReceiveStream
+from hypercorn.utils import ClientDisconnectedError
+from packaging.requirements import Requirement
 from real_nodes import anyio_backend  # noqa: F401  # a fixture
 
 from mpreg_admin_http import bounds
@@ -20,6 +23,7 @@ from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.plugin import SPEC
 from mpreg_admin_http.server.protocol import LogThrottle
 from mpreg_admin_http.server.server import bind
+from mpreg_admin_http.server.trio_server import _request_log
 from mpreg_core import (
     ConfigError,
     Endpoint,
@@ -258,8 +262,17 @@ def test_a_backend_whose_server_is_not_installed_is_refused_before_it_runs(monke
     place = Endpoint("127.0.0.1", 8080)
     plans = [ServicePlan(http=place, metrics=place, backend=name, config={}, authenticated=False) for name in BACKENDS]
     SPEC.check(plans[0], AdminHttpOptions())
-    with pytest.raises(ConfigError, match=r"install the package hypercorn"):
+    with pytest.raises(ConfigError, match="the trio backend needs hypercorn") as refused:
         SPEC.check(plans[1], AdminHttpOptions())
+    advised = Requirement(refused.value.message.split("'")[1])
+    (declared,) = (each for each in map(Requirement, requires("mpreg-admin-http")) if each.name == "hypercorn")
+    assert (advised.name, advised.extras, advised.specifier) == (declared.name, declared.extras, declared.specifier)
+
+
+def test_on_trio_a_client_that_leaves_a_stream_is_no_error_of_the_log(caplog):
+    for cause in (ClientDisconnectedError(), ValueError("a bug")):
+        _request_log.error("it failed", exc_info=ExceptionGroup("of a stream's tasks", [cause]))
+    assert [str(each.exc_info[1].exceptions[0]) for each in caplog.records] == ["a bug"]
 
 
 def test_on_loopback_only_local_names_are_served_and_elsewhere_any():
