@@ -10,16 +10,24 @@ contains and matches nothing.
 
 import re
 from collections.abc import Callable, Iterator
+from functools import cache
 from typing import Any, NamedTuple
 
+import re2
+
 from mpreg_consul.inputs import BOOLEANS
-from mpreg_consul.patterns import Pattern
 from mpreg_consul.shapes import ANY_KEY, Shape
 from mpreg_core import InvalidInputError
 
 CHARACTERS_MAX, DEPTH_MAX = 4096, 32
 STEPS_MAX, STEPS_PER_FIELD = 1_000_000, 2
 """The work for one answer, during which the node does nothing else. A step is one character that `matches` reads."""
+
+STEPS_PER_INSTRUCTION, INSTRUCTIONS_PER_STEP = 8, 64
+"""The cost of compiling a regular expression, and of a large one's search: each instruction may see each character."""
+
+PATTERN_BYTES_MAX = 1024 * 1024
+"""The memory of one compiled regular expression."""
 
 _STRING = r'"(?:[^"\\]|\\.)*+"|`[^`]*+`'
 _PART = re.compile(rf"\.?([\w/]++)|\[\s*+({_STRING})\s*+\]", re.ASCII)
@@ -168,11 +176,26 @@ class _Parser:
             case "in" | "contains" if has_strings:
                 return contains
             case "matches" if shape is str:
-                try:
-                    return Pattern(text, lambda steps: self._charge(value, steps)).search
-                except ValueError as error:
-                    raise value.error(f"a regular expression with {error}") from None
+                return self._matcher(value)
         raise operator.error("an operator for the type of the selected field")
+
+    def _matcher(self, value: _Token) -> Test:
+        """Compile with RE2, whose syntax Consul has. Python's `re` backtracks, so `(a+)+$` would stop the node."""
+        options = re2.Options()
+        options.max_mem, options.never_capture, options.log_errors = PATTERN_BYTES_MAX, True, False
+        try:
+            pattern = re2.compile(_text(value).encode(), options)
+        except re2.error as error:
+            reason = error.args[0].decode(errors="replace")
+            raise value.error(f"a regular expression in RE2's syntax ({reason:.60})") from None
+        self._charge(value, STEPS_PER_INSTRUCTION * pattern.programsize)
+
+        @cache
+        def matches(found: str) -> bool:
+            self._charge(value, (len(found) + 1) * (1 + pattern.programsize // INSTRUCTIONS_PER_STEP))
+            return pattern.search(found.encode()) is not None
+
+        return matches
 
 
 def _text(token: _Token) -> str:

@@ -8,7 +8,6 @@ import pytest
 from seeds import seeds
 
 from mpreg_consul.filters import parse_filter
-from mpreg_consul.patterns import Pattern
 from mpreg_consul.shapes import HEALTH
 from mpreg_core import InvalidInputError
 
@@ -30,6 +29,7 @@ TRUE = [
     "not Service.Port == 80 or not not Node.Node == n1",
     'Service.Kind == "" and Service.Connect.Native == false and Service.Proxy.Upstreams is empty',
     r"Node.Node matches `^\pL[[:digit:]]\z` and Node.Node matches `(?i)\x4e(?P<n>1)`",
+    r"Node.Node matches `^\p{Latin}\Q1\E` and Node.Node matches `\156`",
     "Service.ID not matches `^(a+)+$` and Service.ID not matches `(a|aa)*b`",
 ]
 
@@ -40,7 +40,7 @@ def test_operators(text):
 
 
 REFUSED = [
-    (r"Node.Node matches `\p{Lz}`", 19, "known escapes"),
+    (r"Node.Node matches `\p{Lz}`", 19, "invalid character class"),
     (r'Node.Node == "\ud800"', 14, "valid escapes"),
     ("Service.Port ==", 16, "a selector, a number"),
     ("Service.Port = 1", 14, "'=='"),
@@ -54,12 +54,13 @@ REFUSED = [
     ("Node.Node == a b", 16, "'and', 'or'"),
     ("(" * 4000, 34, "32 nested"),
     ("a" * 100_000, 4097, "4096 characters"),
-    (r"Node.Node matches `(a)\1`", 19, "known escapes"),
+    (r"Node.Node matches `(a)\1`", 19, "invalid escape sequence"),
     ("Node.Node matches `(?=a)`", 19, "regular expression"),
-    (f"Node.Node matches `{'(' * 2000}`", 19, "32 nested groups"),
-    ("Node.Node matches `((a{999}){999}){999}`", 19, "simpler filter"),
-    ("Node.Node matches `(((){999}){999}){999}`", 19, "simpler filter"),
-    ("Service.ID matches `(a?){999}a{999}b`", 20, "simpler filter"),
+    (f"Node.Node matches `{'(' * 2000}`", 19, "missing )"),
+    ("Node.Node matches `((a{999}){999}){999}`", 19, "invalid repetition size"),
+    ("Node.Node matches `(((){999}){999}){999}`", 19, "invalid repetition size"),
+    (r"Node.Node matches `\pL{999}`", 19, "pattern too large"),
+    ("Service.ID matches `(a?){999}.{999}.{999}b`", 20, "simpler filter"),
 ]
 
 
@@ -85,24 +86,12 @@ def test_a_damaged_filter_is_evaluated_or_refused(seed):
             assert parse_filter("".join(text), HEALTH)(ENTRY) in (True, False)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", seeds(2, 100))
-def test_patterns_agree_with_those_of_python(seed):
-    def part(depth):
-        if rng.random() < 0.2:
-            return rng.choice(("^", "$", r"\b", r"\B", "|"))
-        atom = rng.choice(("a", "b", ".", "[^a]", "[a-b-]", "[]1]", r"\d", r"\W", r"[\s\d]", r"\."))
-        if depth and rng.random() < 0.3:
-            atom = rng.choice(("(", "(?:", "(?i:", "(?s:", "(?m:")) + pattern(depth - 1) + ")"
-        return atom + rng.choice(("", "", "", "*", "+", "?", "+?", "{2}", "{0,2}", "{2,}", "{0}"))
+def test_a_usual_pattern_may_read_the_ids_of_ten_thousand_instances():
+    test = parse_filter("Service.ID matches `^[a-z]{1,63}-[0-9]+7$`", HEALTH)
+    assert sum(test({"Service": {"ID": f"checkout-{number:05}"}}) for number in range(10_000)) == 1000
 
-    def pattern(depth):
-        return "".join(part(depth) for _ in range(rng.randint(1, 3)))
 
-    rng = random.Random(seed)
-    for _ in range(300):
-        source = pattern(2)
-        ours = Pattern(source, lambda _: None)
-        for _ in range(10):  # Python's `$` also matches before a final newline
-            text = "".join(rng.choices("aabA1 .-\n", k=rng.randrange(6))) + rng.choice("ab ")
-            assert ours.search(text) == bool(re.search(source, text)), (source, text)
+def test_an_invalid_pattern_is_not_printed(capfd):
+    with pytest.raises(InvalidInputError):
+        parse_filter("Node.Node matches `(`", HEALTH)
+    assert capfd.readouterr().err == ""
