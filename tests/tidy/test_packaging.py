@@ -181,7 +181,6 @@ def test_a_distribution_declares_all_that_it_imports(folder: str) -> None:
     }
     assert undeclared <= {
         "gevent",
-        "cryptography",
         "pydantic",
         "pydantic_core",
         "hatchling",

@@ -301,12 +301,7 @@ async def test_no_secret_passes_through_a_kernel_or_into_a_journal_or_a_log(tree
     assert not [it for it in (*secrets, issuer_key) if it.encode() in rest or base64.b64decode(it) in rest]
 
 
-@pytest.mark.parametrize("client_has_cryptography", [True, False])
-async def test_a_renewal_keeps_name_key_and_lifetime_and_the_offline_ca_still_controls_it(
-    tree, monkeypatch, client_has_cryptography
-):
-    if not client_has_cryptography:
-        monkeypatch.setattr("mpreg_client.connection.revocation.find_spec", lambda _: None)
+async def test_a_renewal_keeps_name_key_and_lifetime_and_the_offline_ca_still_controls_it(tree):
     (before,) = tree.chain("l")
     with (tree.folder / "l.pem").open("ab") as both:
         both.write((tree.folder / "l.key").read_bytes())

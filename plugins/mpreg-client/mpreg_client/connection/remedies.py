@@ -3,12 +3,15 @@
 import ssl
 from contextlib import suppress
 from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
-from mpreg_client.connection.revocation import CRL_EXPIRED, CRL_INVALID, NO_CRL, REVOKED
-from mpreg_client.connection.x509 import Certificate, parse_certificate, read_blocks
 from mpreg_core.sockets import reason_of
+from mpreg_core.text_files import PEM_BYTES_MAX, read_file_bytes
 
-NOT_YET_VALID, EXPIRED = 9, 10
+if TYPE_CHECKING:
+    from cryptography.x509 import Certificate
+
+UNSPECIFIED, NO_CRL, CRL_INVALID, NOT_YET_VALID, EXPIRED, CRL_EXPIRED, REVOKED = 1, 3, 8, 9, 10, 12, 23
 """Codes of OpenSSL's X509_verify_cert(3)."""
 
 CHECK_CLOCKS = "check the clocks of both machines"
@@ -68,17 +71,17 @@ def invalid_period(cert_file: str, ca_file: str) -> str:
     now = datetime.now(UTC)
     if expired := expired_authority(ca_file) or expired_intermediate(cert_file):
         return expired
-    for it in _certificates(cert_file)[:1]:
-        if it.ends < now:
-            return f"{cert_file} expired on {it.ends:%Y-%m-%d %H:%M} UTC; {RENEW_OWN}"
-        if now < it.begins:
-            return f"{cert_file} is not valid before {it.begins:%Y-%m-%d %H:%M} UTC; {CHECK_CLOCKS}"
+    for certificate in _certificates(cert_file)[:1]:
+        if (ends := certificate.not_valid_after_utc) < now:
+            return f"{cert_file} expired on {ends:%Y-%m-%d %H:%M} UTC; {RENEW_OWN}"
+        if now < (begins := certificate.not_valid_before_utc):
+            return f"{cert_file} is not valid before {begins:%Y-%m-%d %H:%M} UTC; {CHECK_CLOCKS}"
     return ""
 
 
 def expired_authority(ca_file: str) -> str:
     """Return the problem and its remedy if all CAs of a file have expired, and else an empty text."""
-    ends = max((it.ends for it in _certificates(ca_file)), default=None)
+    ends = max((ca.not_valid_after_utc for ca in _certificates(ca_file)), default=None)
     if ends is None or ends > datetime.now(UTC):
         return ""
     remedy = "replace the authority, as with `mpreg tls ca create`, and all certificates with it"
@@ -87,13 +90,17 @@ def expired_authority(ca_file: str) -> str:
 
 def expired_intermediate(cert_file: str) -> str:
     """Return the problem and its remedy if a CA after a file's first certificate has expired, and else nothing."""
-    ends = min((it.ends for it in _certificates(cert_file)[1:]), default=None)
+    ends = min((ca.not_valid_after_utc for ca in _certificates(cert_file)[1:]), default=None)
     if ends is None or ends > datetime.now(UTC):
         return ""
     return f"the intermediate CA in {cert_file} expired on {ends:%Y-%m-%d %H:%M} UTC; get a certificate from a valid CA"
 
 
-def _certificates(file: str) -> list[Certificate]:
-    with suppress(OSError, ValueError):
-        return [parse_certificate(it) for it in read_blocks(file, "CERTIFICATE")] if file else []
+def _certificates(file: str) -> list["Certificate"]:
+    if not file:
+        return []
+    from cryptography import x509  # it takes long to import
+
+    with suppress(OSError, ValueError, x509.InvalidVersion):
+        return x509.load_pem_x509_certificates(read_file_bytes(file, PEM_BYTES_MAX))
     return []

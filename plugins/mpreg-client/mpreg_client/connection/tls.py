@@ -5,7 +5,6 @@ import ssl
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import suppress
 
-from mpreg_client.connection.revocation import refuse_revoked
 from mpreg_core.errors import ConfigError
 from mpreg_core.sockets import check_pem_sizes
 
@@ -26,10 +25,13 @@ def tls_context(ca_file: str, cert_file: str = "", key_file: str = "", crl_file:
     """
     context = context_of(ssl.PROTOCOL_TLS_CLIENT, cert_file, key_file or cert_file, ca_file)
     if crl_file:
+        from mpreg_client.connection.revocation import refuse_revoked  # cryptography takes long to import
+
         try:
             refuse_revoked(context, crl_file)
         except (OSError, ValueError) as error:
-            raise ConfigError(f"cannot load {crl_file} as a certificate revocation list: {reason_of(error)}") from None
+            why = f"cannot load {crl_file} as a certificate revocation list: {_why(error, crl_file)}"
+            raise ConfigError(why) from None
     return context
 
 

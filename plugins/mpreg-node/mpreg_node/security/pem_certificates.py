@@ -10,7 +10,6 @@ from mpreg_client.connection.files import Version
 from mpreg_client.connection.lineage import first_issued_ms
 from mpreg_client.connection.remedies import EXPIRED, expired_authority, expired_intermediate
 from mpreg_client.connection.tls import context_of, reason_of
-from mpreg_client.connection.x509 import parse_certificate
 from mpreg_core.api.identity import Identity, identify
 from mpreg_core.errors import ConfigError, ForbiddenError
 from mpreg_core.names import Plane, Tier, tier_name
@@ -156,12 +155,14 @@ def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str, ca_file:
     assert certificate, "it named its owner"
     tls.begins_ms = int(ssl.cert_time_to_seconds(str(certificate["notBefore"])) * 1000)
     tls.ends_ms, tls.own = shown.expires_ms, certificate
-    with suppress(ValueError):  # OpenSSL accepts encodings that are no DER
-        chain = map(
-            parse_certificate, reversed(cast("Sequence[bytes]", certificate["chain"])[1:])
-        )  # from the root down
+    from cryptography import x509  # it takes long to import
+
+    with suppress(ValueError, x509.InvalidVersion):  # OpenSSL accepts encodings that are no DER
+        from_the_root = reversed(cast("Sequence[bytes]", certificate["chain"])[1:])
         cas = (
-            ExpiringCa(cert_file if at else ca_file, it.begins.timestamp(), it.ends.timestamp())
-            for at, it in enumerate(chain)
+            ExpiringCa(
+                cert_file if at else ca_file, ca.not_valid_before_utc.timestamp(), ca.not_valid_after_utc.timestamp()
+            )
+            for at, ca in enumerate(map(x509.load_der_x509_certificate, from_the_root))
         )
-        tls.authority = min(cas, key=lambda it: it.ends_s, default=None)
+        tls.authority = min(cas, key=lambda ca: ca.ends_s, default=None)
