@@ -61,7 +61,6 @@ VARIABLES_IN_WORDS = {
     "MPREG_CERT_FILE": "the certificate of commands and `Client()`",
     "MPREG_KEY_FILE": "the private key of that certificate",
     "MPREG_CRL_FILE": "the CA's revocation list, for commands and `Client()`",
-    "MPREG_COMPAT": "[switches for the behaviour of 0.3.0](compatibility.md#conflicts-between-releases)",
     "MPREG_PLUGINS": "`none` loads no plugin at all: for finding out whether a plugin is at fault",
     "MPREG_PLUGINS_BLOCK": "plugins or distributions that are not loaded, separated by commas",
 }

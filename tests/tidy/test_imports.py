@@ -41,7 +41,7 @@ PURE_LAYERS = (
     below("mpreg_core", "backoff errors ids names signatures units limits __version__"),
     below("mpreg_core", "api contracts frames hookspecs"),
     ("mpreg_core", "mpreg_core.toolbox"),
-    below("mpreg_client", "compat.switches values"),
+    below("mpreg_client", "values"),
     below("mpreg_client", "calls.states messages.trie shortcuts wire __version__"),
     below("mpreg_client.flow_control", "byte_window fair_queue"),
     node("access wire __version__"),
@@ -90,7 +90,6 @@ FALLS_BACK = node("features.requests plugins")
 IMPURE = {"anyio", "asyncio", "logging", "os", "random", "secrets", "socket", "threading", "time", "uuid"}
 # Machines are handed their random generator; only the modules that hand it on may name its type. A UUID is only named.
 PURE_EXCEPT = {
-    "os.environ": {"mpreg_client.compat.switches"},  # read once, at import
     "uuid.UUID": {"mpreg_client.values"},
     "random.Random": {"mpreg_core.contracts", "mpreg_node.kernel", "mpreg_node.features.locks"},
 }

@@ -5,7 +5,6 @@ from collections.abc import Callable
 from mpreg_cli.common.http import Answer
 from mpreg_cli.program.exits import USAGE, fail
 from mpreg_cli.program.text import clean
-from mpreg_client.compat.switches import is_on
 
 
 def check_readable(key: str) -> None:
@@ -17,8 +16,3 @@ def check_readable(key: str) -> None:
 def names_without_catalog(get: Callable[[str], Answer]) -> list[str]:
     """Return the service names that a node without a catalog knows. `get` reads a path of its API."""
     return list(get("/api/registry/status")["services"])
-
-
-def instance_label() -> str:
-    """Return the word for an instance in the output of `discover` and `topology`."""
-    return "cluster" if is_on("cluster-labels") else "instance"

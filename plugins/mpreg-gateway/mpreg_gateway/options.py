@@ -26,7 +26,6 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
       server.
     - `trusted_proxies`: the addresses or networks, such as `10.0.0.0/24`, of proxies in front of the gateway. Only
       their `X-Forwarded-*`, `X-Real-Ip` and `Forwarded` headers reach applications.
-    - `starts_traces`: add a sampled `traceparent` to a request that has no valid one, as 0.2.0 does.
     - `routes`: the ways to find a request's service, of which the first that matches decides. `host` takes it from
       `NAME.service.mpreg`, `path` from `/NAME/rest`, and `openai` from the `model` in the body.
     """
@@ -36,7 +35,6 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     timeout: float = 60.0
     idle_timeout: float = 300.0
     trusted_proxies: tuple[str, ...] = ()
-    starts_traces: bool = False
     keep_alive: Annotated[float, Meta(extra={"unit": "seconds"})] = 0.0
     routes: tuple[str, ...] = ("host",)
 

@@ -118,7 +118,6 @@ class Server:
         self._tls = port.tls
         self._scheme = b"https" if port.tls is not None else b"http"
         self._trusted = [ip_network(it) for it in options.trusted_proxies]
-        self._starts_traces = options.starts_traces
         self._audit = port.audit
         self._authentication = Authentication(context) if context.authenticator is not None else None
         zeros = (DIRECT, RELAYED, CUT_OFF, DROPPED, *map(_errors, (*STATUS_OF, REFUSED)))
@@ -253,8 +252,6 @@ class Server:
                 if not request.service:
                     self._routes.check_host(request.host)
             request.read_fields(client.origin, tunnel)
-            if self._starts_traces:
-                request.start_trace()
             if self._authentication is None:
                 caller, access = ANYBODY, None
             else:

@@ -1,7 +1,7 @@
 """Bodies in parts: whole, in order, and no faster than the handler takes them."""
 
 import hashlib
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
 from types import SimpleNamespace
 
@@ -9,17 +9,15 @@ import anyio
 import pytest
 from real_nodes import until
 
-from mpreg_client import Client, ReplyBody, reply_body, request_body, serving_body
+from mpreg_client import Client, reply_body, request_body, serving_body
 from mpreg_client.bodies import server as body_server
-from mpreg_client.bodies.compat import replies as reply_bodies
-from mpreg_client.bodies.compat import server as polled_server
-from mpreg_client.bodies.compat.messages import AHEAD, Part, Stay
-from mpreg_client.bodies.parts import PART_BYTES
+from mpreg_client.bodies.parts import PART_BYTES, WINDOW_BYTES
 from mpreg_client.bodies.requests import run_handler
-from mpreg_client.compat import polling as asking
 from mpreg_client.connection import link
-from mpreg_core.api.messages import Reply
+from mpreg_client.parts.messages import Resume
+from mpreg_client.runtime.call_path import CallPath, Opening
 from mpreg_core.errors import (
+    ConflictError,
     HandlerError,
     InvalidInputError,
     MpregError,
@@ -28,12 +26,14 @@ from mpreg_core.errors import (
     PayloadTooLargeError,
     RequestTimeoutError,
 )
+from mpreg_core.names import PARTS
 from mpreg_node import registry_status, topology
 from mpreg_node.features.requests.routing import hold_policy
 from mpreg_node.runtime import outbox
 
 pytestmark = pytest.mark.anyio
 
+AHEAD = WINDOW_BYTES // PART_BYTES
 BIG = bytes(range(256)) * (PART_BYTES // 256) * (AHEAD + 2)  # more parts than are under way at once
 
 
@@ -51,24 +51,6 @@ async def hub_and_client(node):
         hub = await stack.enter_async_context(node("hub", "local", "us"))
         client = await stack.enter_async_context(Client(hub.status().node.routing, name="asker"))
         yield hub, client
-
-
-async def test_a_part_that_finds_no_room_is_sent_again_more_and_more_seldom(monkeypatch):
-    pauses = []
-
-    class Full:
-        async def request(self, *arguments, **more):
-            if len(pauses) < 7:
-                raise OverloadedError("full")
-            return "taken"
-
-    async def rest(pause_s):
-        pauses.append(pause_s)
-
-    monkeypatch.setattr(asking, "anyio", SimpleNamespace(sleep=rest))
-    monkeypatch.setattr(asking, "random", SimpleNamespace(uniform=lambda least, most: most))
-    assert await asking.request_part(Full(), "parts", "hub", Stay("b"), 60) == "taken"
-    assert pauses == [0.05, 0.1, 0.2, 0.4, 0.8, 1.0, 1.0]
 
 
 @pytest.fixture(params=["a node serves", "a client serves"])
@@ -322,11 +304,9 @@ async def fetched(asker, service, *args, **more):
         return b"".join([part async for part in parts])
 
 
-@pytest.fixture(params=["a node serves", "a client serves", "the caller polls"])
-async def copier(request, node, monkeypatch):
+@pytest.fixture(params=["a node serves", "a client serves"])
+async def copier(request, node):
     """Who asks `copy`, whose reply is what it was sent, as many times as its payload says."""
-    if request.param == "the caller polls":
-        monkeypatch.delattr(Client, "_open_call")
 
     async def copy(request, body):
         whole = b"".join([part async for part in body])
@@ -367,8 +347,7 @@ async def test_a_reply_may_read_the_body_of_its_request(copier):
 
 @pytest.mark.slow
 async def test_a_reply_that_reads_a_body_over_the_limit_fails(copier, monkeypatch):
-    for server in (body_server, polled_server):
-        monkeypatch.setattr(server, "BODY_BYTES_MAX", 3)
+    monkeypatch.setattr(body_server, "BODY_BYTES_MAX", 3)
     with pytest.raises(PayloadTooLargeError, match="a body of at most 3"):
         await fetched(copier, "convert", None, [b"ab", b"cd"])
 
@@ -398,46 +377,6 @@ async def test_a_reply_that_is_no_generator_over_the_body_begins_at_once_and_can
 @pytest.mark.parametrize(("body", "times"), [([b"ab", b"c"], 3), ([BIG], 2), ([], 1), ([b"x"], 0), ([b"x"], 100)])
 async def test_a_reply_arrives_whole_and_in_order(copier, body, times):
     assert await fetched(copier, "copy", times, body) == b"".join(body) * times
-
-
-async def test_a_part_that_comes_again_after_it_was_taken_is_not_kept():
-    incoming = polled_server.Incoming()
-    part = Part(incoming.name, 0, b"x")
-    async with aclosing(incoming.read()) as body:
-        await incoming.put(part)
-        assert await anext(body) == b"x"
-        await incoming.put(part)
-        assert (incoming._parts, incoming._bytes) == ({}, 1)
-
-
-async def test_a_server_keeps_only_the_parts_of_a_reply_that_may_be_asked_for_again():
-    async def source():
-        for number in range(50):
-            yield b"%d" % number
-
-    outgoing = reply_bodies.Outgoing()
-    async with anyio.create_task_group() as tasks:
-        tasks.start_soon(outgoing.fill, "body", source())
-        for number in range(50):
-            assert (await outgoing.give(number)).data == b"%d" % number
-            assert len(outgoing._parts) <= 2 * AHEAD + 1
-        assert (await outgoing.give(50)).last
-        with pytest.raises(InvalidInputError, match=f"a part from {51 - AHEAD} to "):
-            await outgoing.give(50 - AHEAD)
-
-
-async def test_a_reply_that_was_read_to_its_end_is_asked_for_no_more():
-    asked = []
-
-    async def fetch(number):
-        asked.append(number)
-        return Part("body", number, b"x", last=number >= 2)
-
-    async with anyio.create_task_group() as tasks:
-        body = ReplyBody(Reply(None, "hub", ("hub",), 0.0), fetch, tasks)
-        for parts in ([b"x", b"x"], []):
-            assert [part async for part in body] == parts
-    assert sorted(asked) == list(range(2 + AHEAD))
 
 
 @pytest.mark.slow
@@ -546,8 +485,7 @@ async def test_a_reply_that_breaks_off_says_why(node, monkeypatch):
 
 @pytest.mark.slow
 async def test_a_reply_over_the_limit_breaks_off(copier, monkeypatch):
-    for module in (body_server, reply_bodies):
-        monkeypatch.setattr(module, "BODY_BYTES_MAX", 1_000_000)
+    monkeypatch.setattr(body_server, "BODY_BYTES_MAX", 1_000_000)
     assert len(await fetched(copier, "copy", 100, [b"x" * 10_000])) == 1_000_000
     with pytest.raises(PayloadTooLargeError, match="a reply of at most 1000000 bytes"), anyio.fail_after(5):
         await fetched(copier, "copy", 200, [b"x" * 10_000])
@@ -656,3 +594,49 @@ async def test_a_service_that_takes_no_body_is_not_run_for_one(node):
                 await ask(asker, "charge", b"")
             assert caught.value.definite
     assert ran == []
+
+
+@pytest.mark.slow
+async def test_a_plain_handler_that_answers_a_body_has_failed(node):
+    async def answers(request):
+        return 5
+
+    async with hub_and_client(node) as (hub, asker):
+        await hub.serve("body.odd", answers)
+        with pytest.raises(HandlerError, match=r"expected a response from mpreg_client\.serving_body"):
+            await request_body(asker, "odd", b"")
+
+
+@pytest.mark.slow
+async def test_a_caller_that_would_poll_is_refused(client):
+    with pytest.raises(InvalidInputError, match="cannot be polled") as caught:
+        await client.request("body.digest", {"payload": None, "body_follows": True})
+    assert caught.value.definite
+
+
+async def test_an_object_with_only_requests_cannot_send_a_body():
+    with pytest.raises(InvalidInputError, match="expected a client or an embedded node, got a SimpleNamespace"):
+        await request_body(SimpleNamespace(request=None), "digest", b"x")
+
+
+@pytest.mark.slow
+async def test_nobody_resumes_a_body_by_the_id_of_its_request(node):
+    ids = []
+
+    async def secret(request, body):
+        async def parts():
+            yield b"secret"
+
+        ids.append(request.id)
+        return parts()
+
+    async with (
+        hub_and_client(node) as (hub, other),
+        serving_body(hub, "secret", secret, drain_timeout=0),
+        reply_body(hub, "secret") as parts,
+    ):
+        (private,) = (it for it in hub._loops.services if it.startswith(PARTS))
+        for payload, error in ((Resume(ids[0], 1), ConflictError), (b"\xff", InvalidInputError)):
+            with pytest.raises(error):
+                await other._open_call(Opening(private, payload, 5.0, WINDOW_BYTES), CallPath())
+        assert [part async for part in parts] == [b"secret"]

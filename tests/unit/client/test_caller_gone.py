@@ -35,7 +35,7 @@ class Work:
     async def in_thread(self, request, parts=None):
         await to_thread.run_sync(self.plain, request)
 
-    async def check(self, call, leave=None, is_ready=lambda: True):
+    async def check(self, call, leave=None):
         async def ask():
             with suppress(MpregError):
                 await call()
@@ -43,7 +43,7 @@ class Work:
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(ask)
-                await until(lambda: self.seen and is_ready())
+                await until(lambda: self.seen)
                 leave() if leave else tasks.cancel_scope.cancel()
                 with anyio.CancelScope(shield=True):
                     await until(lambda: self.seen == [False, True])
@@ -75,19 +75,13 @@ async def test_a_plain_handler_learns_it(node, why):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_polled", [False, True])
-async def test_a_generator_learns_it(node, is_polled, monkeypatch):
+async def test_a_generator_learns_it(node):
     async def read():
         async with client.stream("work", 1):
-            opened.set()
             await anyio.sleep_forever()
 
-    opened = anyio.Event()
-    if is_polled:
-        monkeypatch.delattr(Client, "_open_call")
     async with served(node, (work := Work()).generator) as (client, _):
-        # If a cancellation crosses the reply that opens a polled stream, that stream ends only when it is idle.
-        await work.check(read, is_ready=lambda: opened.is_set() or not is_polled)
+        await work.check(read)
 
 
 @pytest.mark.slow

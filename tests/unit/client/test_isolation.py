@@ -120,16 +120,14 @@ async def call(caller, way, payload):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("place", ["client", "node", "client that is polled"])
+@pytest.mark.parametrize("place", ["client", "node"])
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
-def test_handlers_that_cancel_leak_and_fail_affect_no_other_call(node, monkeypatch, backend, seed, place):
+def test_handlers_that_cancel_leak_and_fail_affect_no_other_call(node, backend, seed, place):
     rng, tenants, got = Random(seed), Tenants(), {}
     kinds = Tenants.ANYWHERE + (Tenants.ON_ASYNCIO if backend == "asyncio" else ())
     plan = [(it, rng.choice(("behave", rng.choice(kinds))), rng.randrange(6)) for it in range(120)]
     ways = rng.choices(("request", "stream", "body"), (4, 1, 1), k=len(plan))
-    if "polled" in place:
-        monkeypatch.delattr(Client, "_open_call")
 
     async def send(caller, payloads):
         for payload in payloads:

@@ -23,14 +23,13 @@ def test_stars_are_sent_if_only_objects_list_their_computed_fields_as_before_pyd
     assert sent(Review(rating="*****")) == {"rating": "*****"}
 
 
-def test_a_mask_is_sent_only_with_the_switch_that_the_error_names(monkeypatch):
+def test_a_mask_is_sent_only_in_the_way_that_the_error_names():
     class Database(BaseModel):
         password: SecretStr
 
-    with pytest.raises(InvalidInputError, match="MPREG_COMPAT=masked-secrets"):
+    with pytest.raises(InvalidInputError, match=r"pass `model_dump\(mode='json'\)`"):
         sent(Database(password="sesame"))
-    monkeypatch.setattr("mpreg_client.compat.switches._enabled", {"masked-secrets"})
-    assert sent([Database(password="sesame")]) == [{"password": "**********"}]
+    assert sent([Database(password="sesame").model_dump(mode="json")]) == [{"password": "**********"}]
     assert "would arrive masked" in change_as(Database(password="sesame"), Database, "an interface's reply")
 
 

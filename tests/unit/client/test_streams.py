@@ -23,10 +23,10 @@ from mpreg_client import (
     RequestTimeoutError,
     sync,
 )
-from mpreg_client.streams.compat.buffer import ItemBuffer
-from mpreg_client.streams.compat.messages import AHEAD_BYTES, AHEAD_ITEMS
-from mpreg_client.streams.protocol import STREAM
+from mpreg_client.streams.protocol import STREAM, WINDOW_BYTES
 from mpreg_core.limits import STREAM_ITEM_BYTES_MAX
+
+WINDOW_ITEMS = 512
 
 
 @dataclass
@@ -57,23 +57,11 @@ async def read(stream, into=None):
     return into
 
 
-@pytest.fixture
-def short_polls(monkeypatch):
-    monkeypatch.delattr(Client, "_open_call")
-    for name, seconds in {
-        "caller.POLL_S": 0.2,
-        "server.POLL_S": 0.1,
-        "server.IDLE_S": 0.6,
-        "server.HOLD_S": 0.3,
-    }.items():
-        monkeypatch.setattr(f"mpreg_client.streams.compat.{name}", seconds)
-
-
 @pytest.mark.slow
 @each_kind
 async def test_typed_items_arrive_in_order(it):
     await it.serve("rows", rows)
-    for total in (0, 1, 3 * AHEAD_ITEMS):
+    for total in (0, 1, 2 * WINDOW_ITEMS):
         assert await read(it.stream("rows", Row(total), item=Row)) == [*map(Row, range(total))]
     assert [service.name for service in await it.services("rows")] == ["rows"]
 
@@ -96,7 +84,7 @@ async def test_an_item_arrives_before_the_next_is_made(it):
 @each_kind
 async def test_an_error_follows_the_items_before_it(it, caplog):
     async def fails(how: str):
-        yield bytes(AHEAD_BYTES - 2)
+        yield bytes(WINDOW_BYTES // 2 - 2)
         yield bytes(STREAM_ITEM_BYTES_MAX - 1)
         if how == "own":
             raise NotFoundError("no row")
@@ -136,11 +124,11 @@ async def test_a_handler_waits_for_its_reader_and_ends_with_it(it):
     await it.serve("rows", endless.rows, concurrency=1)
     async with it.stream("rows", None) as items:
         assert await anext(items) == 0
-        await until(lambda: endless.made >= AHEAD_ITEMS - 1)
+        await until(lambda: endless.made >= WINDOW_ITEMS - 1)
         with pytest.raises(OverloadedError, match=r"no instance had room|at its limit"):
             await read(it.stream("rows", None, timeout=0.2))
     await until(lambda: endless.closed == 1)
-    assert endless.made <= 3 * AHEAD_ITEMS
+    assert endless.made <= 1.5 * WINDOW_ITEMS
 
     await it.serve("more", endless.rows)
     async for _ in it.stream("more", None):
@@ -166,15 +154,29 @@ async def test_the_timeout_is_for_each_item(it):
 
 @pytest.mark.slow
 @pytest.mark.anyio
-async def test_a_slow_reader_keeps_its_polled_stream_and_a_silent_one_loses_it(node, short_polls):
-    kept, lost = Endless(), Endless()
-    async with (hub := node("hub", "global", "us")), Client(port_of(hub)) as client:
-        await client.serve("kept", kept.rows)
-        await client.serve("lost", lost.rows)
-        async with client.stream("kept", None) as items:
-            await client.request("lost", None, headers={STREAM: "1"})
-            await until(lambda: lost.closed)
-            assert [await anext(items) for _ in range(1000)] == [*range(1000)]
+async def test_a_timeout_counts_against_the_instance(node):
+    async def stalls(request):
+        yield 1
+        await anyio.sleep_forever()
+
+    async with node("hub", "global", "us") as hub:
+        await hub.serve("stalls", stalls)
+        async with hub.stream("stalls", None, timeout=0.3) as items:
+            await anext(items)
+            call = items._source
+            with pytest.raises(RequestTimeoutError):
+                await anext(items)
+        await call.wait_closed()
+        assert call.channel.reset.code == RequestTimeoutError.code
+
+
+@pytest.mark.slow
+@each_kind
+async def test_a_caller_that_would_poll_is_refused_before_the_handler_runs(it):
+    await it.serve("rows", (endless := Endless()).rows)
+    with pytest.raises(InvalidInputError, match="cannot be polled") as caught:
+        await it.request("rows", None, headers={STREAM: "1"})
+    assert (caught.value.definite, endless.made) == (True, 0)
 
 
 @pytest.mark.slow
@@ -215,22 +217,6 @@ async def test_a_withdrawn_service_finishes_its_streams_and_leaves_nothing(node)
             await until(lambda: len(client._serving.offers) == 1)
             assert len(await read(items)) == 2000
         await until(lambda: not client._serving.offers)
-
-
-@pytest.mark.anyio
-async def test_a_repeated_poll_gets_the_same_batch():
-    buffer = ItemBuffer()
-    await buffer.put(1)
-    first = await buffer.take(0, 0)
-    await buffer.put(2)
-    buffer.end()
-    assert await buffer.take(0, 0) == first
-    assert (first.items, first.is_last) == ([b"1"], False)
-    with pytest.raises(InvalidInputError):
-        await buffer.take(2, 0)
-    last = await buffer.take(1, 0)
-    assert await buffer.take(1, 0) == last
-    assert (last.items, last.is_last) == ([b"2"], True)
 
 
 @pytest.mark.slow

@@ -10,7 +10,6 @@ from mpreg_cli.common.output import Asked
 from mpreg_cli.common.poll import show
 from mpreg_cli.common.render import age, cell, millis, standing
 from mpreg_cli.common.watch_option import WatchOption, watchable
-from mpreg_cli.compat import instance_label
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
 
@@ -57,7 +56,7 @@ def draw(answer: Answer) -> "Tree":
         below[parent if parent in nodes and parent != name else ""].append(name)
 
     registered = sum(not _is_node(instance) for instance in answer["clusters"])
-    listed = f", {_count(registered, instance_label())}" if registered else ""
+    listed = f", {_count(registered, 'instance')}" if registered else ""
     tree = Tree(f"federation: {_count(len(nodes), 'node')}{listed}")
     drawn: set[str] = set()
 
@@ -91,7 +90,7 @@ def _node(node: Answer, rtt_ms: float | None, children: int, instances: int) -> 
         label.append(f"  {millis(rtt_ms)}", style="dim")
     for key, listed, one, many in (
         ("children", children, "child", "children"),
-        ("clusters", instances, instance_label(), ""),
+        ("clusters", instances, "instance", ""),
     ):
         unlisted = (node.get(key) or 0) - listed
         if unlisted > 0:
@@ -111,7 +110,7 @@ def _instance(instance: Answer) -> "Text":
     services = clean(", ".join(instance["services"]))
     if _is_node(instance):
         return cell(f"serves {services}")
-    label = cell(f"{instance_label()} {instance['id']}")
+    label = cell(f"instance {instance['id']}")
     label.append(f"  {services}  ")
     label.append_text(cell(instance["status"]))
     return label

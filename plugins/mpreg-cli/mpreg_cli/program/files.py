@@ -5,7 +5,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from mpreg_cli.program.exits import fail
-from mpreg_client.compat.switches import is_on
 
 if TYPE_CHECKING:
     from msgspec import Struct
@@ -56,7 +55,7 @@ def write_atomically[T](
         if file.exists() and not file.is_file():
             next(iter(lines), None)  # an unreachable node has its own exit code, which goes first
             fail(f"{refusal}: expected a regular file, got a directory, pipe or device; choose another path")
-        with replacing(file, mode if is_on("backup-umask") else OWNER_ONLY, mode_max=mode) as out:
+        with replacing(file, OWNER_ONLY, mode_max=mode) as out:
             out.writelines(f"{line}\n".encode() for line in lines)
             out.flush()
             return check(Path(out.name))

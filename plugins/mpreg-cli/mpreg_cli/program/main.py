@@ -1,17 +1,14 @@
 """The entry point of the command line, with the built-in commands. Plugins add the others."""
 
 import gc
-import os
-from importlib import import_module
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from mpreg_cli.program.exits import USAGE, fail
 from mpreg_cli.program.groups import Group
 from mpreg_cli.program.lazy_command import LazyCommand
 from mpreg_cli.program.streams import standard_streams
-from mpreg_core import CommandSpec, ConfigError
+from mpreg_core import CommandSpec
 
 if TYPE_CHECKING:
     from typer._click import Context, HelpFormatter
@@ -81,9 +78,4 @@ def run() -> None:
     """The entry point `mpreg`."""
     gc.set_threshold(GARBAGE_MIN)
     with standard_streams():
-        if "MPREG_COMPAT" in os.environ:
-            try:
-                import_module("mpreg_client.compat.switches")  # a wrong name would otherwise look like a broken plugin
-            except ConfigError as error:
-                fail(str(error), USAGE)
         app()

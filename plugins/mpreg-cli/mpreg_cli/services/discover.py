@@ -11,7 +11,7 @@ from mpreg_cli.common.output import Asked
 from mpreg_cli.common.poll import show
 from mpreg_cli.common.render import Rows, duration, millis
 from mpreg_cli.common.watch_option import WatchOption, watchable
-from mpreg_cli.compat import instance_label, names_without_catalog
+from mpreg_cli.compat import names_without_catalog
 from mpreg_cli.program.exits import NO, say
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
@@ -83,7 +83,7 @@ def draw_names(answer: Answer) -> Rows:
 def draw(answer: Answer) -> Rows:
     """A row per candidate."""
     return Rows(
-        (instance_label().upper(), "STATUS", "REGION", "HUB", "ENDPOINTS", "LOAD", "DISTANCE", "RTT", "AGE", "WHY"),
+        ("INSTANCE", "STATUS", "REGION", "HUB", "ENDPOINTS", "LOAD", "DISTANCE", "RTT", "AGE", "WHY"),
         (
             (
                 found["cluster"] or found.get("node"),

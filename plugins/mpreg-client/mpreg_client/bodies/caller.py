@@ -2,14 +2,13 @@
 
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, nullcontext
+from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext
 
 import anyio
 import msgspec
 
-from mpreg_client.bodies.compat.caller import polled_exchange
 from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, Open, check_body, opening, pieces
-from mpreg_client.bodies.replies import PushedBody, ReplyBody
+from mpreg_client.bodies.replies import ReplyBody
 from mpreg_client.middleware.chain import middleware_of
 from mpreg_client.parts.caller import OutgoingCall
 from mpreg_client.parts.messages import End
@@ -111,7 +110,7 @@ async def reply_body(
     """
     check_body(body)
     check_timeout(timeout)
-    begin: Json = msgspec.to_builtins(Open(*carry(payload), body_follows=True))
+    begin: Json = msgspec.to_builtins(Open(True, *carry(payload)))
     wrapper = middleware_of(asker).opening(service, payload, None)
     operation = wrapper.operation
     headers, trace = (operation.headers, operation.trace) if operation else (None, "")
@@ -126,15 +125,11 @@ async def reply_body(
         priority=priority,
         wait_for_ready=wait_for_ready,
     )
-    exchange = Exchange(OutgoingCall(asker, request), service, timeout)
     try:
-        async with aclosing(pieces(body, InvalidInputError)) as parts, AsyncExitStack() as stack:
-            stack.push_async_callback(exchange.close)
-            if (opened := await exchange.open()) is None:
-                answer = await exchange.send(parts)
-            else:
-                polled = polled_exchange(asker, opened, parts, exchange.begun_s, timeout)
-                answer = await stack.enter_async_context(polled)
+        exchange = Exchange(OutgoingCall(asker, request), service, timeout)
+        async with aclosing(pieces(body, InvalidInputError)) as parts, aclosing(exchange):
+            await exchange.open()
+            answer = await exchange.send(parts)
             if operation is not None:
                 operation.result = answer.reply
             yield answer
@@ -150,10 +145,10 @@ class Exchange:
 
     def __init__(self, call: OutgoingCall, service: str, timeout_s: float) -> None:
         self._call, self._service, self._timeout_s = call, service, timeout_s
-        self.begun_s = time.monotonic()
+        self._begun_s = time.monotonic()
 
-    async def open(self) -> Reply | None:
-        """Wait until a handler reads the body, or has answered. Return the reply of an instance that must be polled."""
+    async def open(self) -> None:
+        """Wait until a handler reads the body, or has answered."""
         call = self._call
         try:
             await call.open()
@@ -163,7 +158,9 @@ class Exchange:
                 error.message += f"; {self._service} {advice}"
             raise
         await self._wait_for_credit()
-        return call.reply
+        if call.reply is not None:
+            message = "expected a response from mpreg_client.serving_body, got the reply of a plain handler"
+            raise HandlerError(message, where=call.reply.served_by)
 
     async def send(self, parts: AsyncIterator[bytes]) -> ReplyBody:
         """Send the body, and return the reply. The parts after an early reply are read and dropped."""
@@ -177,11 +174,11 @@ class Exchange:
         call.end(End())
         if (head := await self.receive()) is None or (it := call.address) is None:
             raise HandlerError("expected a response from mpreg_client.serving_body, got none", where=call.where)
-        took_s, is_body = round(time.monotonic() - self.begun_s, 6), head == BODY_FOLLOWS
+        took_s, is_body = round(time.monotonic() - self._begun_s, 6), head == BODY_FOLLOWS
         reply = Reply(None if is_body else decode_payload(head), it.path[-1], it.path, took_s, it.instance)
         if not is_body:
             await self.receive()  # the outcome
-        return PushedBody(reply, self.receive if is_body else None)
+        return ReplyBody(reply, self.receive if is_body else None)
 
     async def receive(self) -> bytes | None:
         """Return the next item of the reply, or None at its end."""
@@ -191,7 +188,7 @@ class Exchange:
             raise InvalidInputError("the reply was cancelled: read it within the `async with`", definite=False)
         return item
 
-    async def close(self) -> None:
+    async def aclose(self) -> None:
         """Cancel the handler, unless it has ended."""
         self._call.close(End())
         await self._call.wait_closed()
@@ -212,7 +209,7 @@ class Exchange:
     def _in_time(self) -> Iterator[None]:
         """Raise `RequestTimeoutError` at the deadline. It counts against the instance if the caller was waiting."""
         message = f"the exchange with {self._service!r} did not end in {self._timeout_s:g} s; raise `timeout`"
-        if (left_s := self.begun_s + self._timeout_s - time.monotonic()) > 0:
+        if (left_s := self._begun_s + self._timeout_s - time.monotonic()) > 0:
             with anyio.move_on_after(left_s):
                 yield
                 return

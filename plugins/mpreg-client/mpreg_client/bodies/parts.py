@@ -22,9 +22,10 @@ BodyHandler: TypeAlias = Callable[[Request, AsyncIterator[bytes]], Awaitable[Bod
 _BYTES = bytes | bytearray | memoryview
 
 
-class Carried(Struct, omit_defaults=True):
-    """A payload inside of a JSON object, as `carry` splits it."""
+class Open(Struct, omit_defaults=True, forbid_unknown_fields=True):
+    """Begins a body. It has the payload of the handler's request, as `carry` splits it."""
 
+    body_follows: bool
     payload: Any
     payload_base64: bytes | None = None
 
@@ -32,12 +33,6 @@ class Carried(Struct, omit_defaults=True):
     def whole(self) -> Body:
         """The payload."""
         return self.payload if self.payload_base64 is None else self.payload_base64
-
-
-class Open(Carried, kw_only=True, forbid_unknown_fields=True):
-    """Begins a body; the payload is what the handler's request has."""
-
-    body_follows: bool
 
 
 def opening(service: str) -> str:

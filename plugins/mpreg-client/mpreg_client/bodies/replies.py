@@ -3,10 +3,6 @@
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TypeAlias
 
-from anyio.abc import TaskGroup
-
-from mpreg_client.bodies.compat.messages import Part
-from mpreg_client.bodies.compat.replies import Fetcher
 from mpreg_client.runtime.own_loop import OwnLoop
 from mpreg_core.api.messages import Reply
 from mpreg_core.errors import MpregError
@@ -30,9 +26,8 @@ class ReplyBody:
             assert body.ended and body.reply.payload == "no such file"
     """
 
-    def __init__(self, reply: Reply, fetch: Callable[[int], Awaitable[Part]] | None, tasks: TaskGroup) -> None:
-        self.reply, self._own_loop = reply, OwnLoop()
-        self._receive: Receive | None = None if fetch is None else Fetcher(fetch, tasks).receive
+    def __init__(self, reply: Reply, receive: Receive | None) -> None:
+        self.reply, self._receive, self._own_loop = reply, receive, OwnLoop()
 
     @property
     def ended(self) -> bool:
@@ -54,10 +49,3 @@ class ReplyBody:
             raise
         self._receive = None
         raise StopAsyncIteration
-
-
-class PushedBody(ReplyBody):
-    """A reply whose parts come by themselves. The constructor of its base is for those that must be fetched."""
-
-    def __init__(self, reply: Reply, receive: Receive | None) -> None:
-        self.reply, self._receive, self._own_loop = reply, receive, OwnLoop()

@@ -8,15 +8,13 @@ from typing import Any
 
 import anyio
 import msgspec
-from anyio.abc import TaskGroup
 
-from mpreg_client.bodies.compat.server import PolledBodies
 from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, BodyHandler, Open, opening, pieces
 from mpreg_client.bodies.requests import run_handler
-from mpreg_client.middleware.chain import bypass, middleware_of
+from mpreg_client.middleware.chain import MiddlewareChain, bypass, middleware_of
 from mpreg_client.parts.messages import STOP_S
-from mpreg_client.parts.server import CallServer, IncomingCall, served_path
-from mpreg_client.runtime.background import run_shielded, unwrapped
+from mpreg_client.parts.server import CallServer, IncomingCall
+from mpreg_client.runtime.background import run_shielded
 from mpreg_client.runtime.shared_limit import LimitTable
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.parts import IDLE_S
@@ -33,26 +31,17 @@ from mpreg_core.limits import BODIES_OPEN_MAX, BODY_BYTES_MAX, REQUEST_BYTES_MAX
 
 
 class BodyServer:
-    """The bodies of one service at one server. `open` handles the service, and `follow` the private one."""
+    """The bodies of one service at one server. `open` handles the service."""
 
     def __init__(
-        self,
-        server: MessagesApi,
-        service: str,
-        handler: BodyHandler,
-        tasks: TaskGroup,
-        limit: int,
-        shared: Slots | None = None,
+        self, service: str, handler: BodyHandler, chain: MiddlewareChain, limit: int, shared: Slots | None
     ) -> None:
-        chain = middleware_of(server)
         self._handler = handler
         self._bypass = bypass.get()
         self.calls = CallServer(service, self._exchange, chain, limit, shared, is_set=True)
-        self._polled = PolledBodies(server, handler, tasks, self.calls.parts, self.calls.slots)
-        self._open_polled = chain.around(self._polled.open)
 
     async def open(self, request: Request) -> Payload:
-        """Run the handler. The hub does not count polled bodies, so no call waits here for one of those."""
+        """Run the handler."""
         bypass.set(self._bypass)
         try:
             opened = msgspec.convert(request.payload, Open)
@@ -60,21 +49,7 @@ class BodyServer:
             why = f"{request.service} takes a body in parts: call it with mpreg_client.request_body ({error})"
             raise InvalidInputError(why) from None
         fields: dict[str, Any] = msgspec.structs.asdict(request) | {"payload": opened.whole}
-        untimed = Request(**fields)
-        if (path := served_path()) is None:
-            return await self._open_polled(untimed)
-        return await self.calls.open(untimed, path, 0.0 if self._polled else request.left_s)
-
-    async def follow(self, request: Request) -> Payload:
-        """Handle a later request for a body."""
-        path = served_path()
-        return await (self._polled.take(request) if path is None else self.calls.resume(request, path))
-
-    async def finish(self, within_s: float) -> None:
-        """Wait until the open bodies have ended, or the time is up."""
-        with anyio.move_on_after(within_s):
-            await self._polled.wait_idle()
-            await self.calls.wait_idle()
+        return await self.calls.open(Request(**fields), request.left_s)
 
     async def _exchange(self, request: Request, call: IncomingCall) -> Payload:
         upload = Upload(call)
@@ -164,32 +139,27 @@ async def serving_body(
     """
     limits = server._handlers.limits if hasattr(server, "_handlers") else LimitTable()
     _, shared = limits.split(concurrency)
-    with unwrapped():
-        async with anyio.create_task_group() as tasks:
-            limit = concurrency or BODIES_OPEN_MAX
-            bodies = BodyServer(server, service, handler, tasks, limit, shared)
-            offered = (opening(service), service)  # a plain request gets an error that says why
-            try:
-                await server.serve(bodies.calls.parts, bodies.follow)
-                await _offer(server, service, bodies, limit)
-                yield
-                await _withdraw(server, *offered)
-                await bodies.finish(drain_timeout)
-            finally:
-                try:
-                    await run_shielded(partial(_withdraw, server, *offered, bodies.calls.parts))
-                finally:
-                    await bodies.calls.close()
-                tasks.cancel_scope.cancel()
+    limit = concurrency or BODIES_OPEN_MAX
+    bodies = BodyServer(service, handler, middleware_of(server), limit, shared)
+    offered = (opening(service), service)  # a plain request gets an error that says why
+    try:
+        await server.serve(bodies.calls.parts, bodies.calls.resume)
+        await _offer(server, service, bodies, limit)
+        yield
+        await _withdraw(server, *offered)
+        with anyio.move_on_after(drain_timeout):
+            await bodies.calls.wait_idle()
+    finally:
+        try:
+            await run_shielded(partial(_withdraw, server, *offered, bodies.calls.parts))
+        finally:
+            await bodies.calls.close()
 
 
 async def _offer(server: MessagesApi, service: str, bodies: BodyServer, limit: int) -> None:
     token = bypass.set(True)  # `CallServer` applies the middleware to the whole call, and not to its first path
     try:
-        if hasattr(server, "_open_call"):
-            await server.serve(opening(service), bodies.open, concurrency=limit)
-        else:  # the `serve` of a program's own `MessagesApi` may lack the argument
-            await server.serve(opening(service), bodies.open)
+        await server.serve(opening(service), bodies.open, concurrency=limit)
         await server.serve(service, bodies.open)
     finally:
         bypass.reset(token)

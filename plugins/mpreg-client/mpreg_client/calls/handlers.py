@@ -17,8 +17,8 @@ from mpreg_core.names import BODY
 if TYPE_CHECKING:
     from mpreg_client.streams.server import StreamServer
 
-CALLS_PER_STREAM = 4
-"""Most requests in flight for one open stream, if it is polled."""
+PATHS_PER_STREAM = 4
+"""Most requests that resume one stream at once. Its former paths may not have ended yet."""
 
 
 def adapt(function: Callable[..., Any]) -> Handler | Producer:
@@ -62,7 +62,7 @@ class HandlerFactory:
 
         streams = StreamServer(self._server, service, given, self._chain, limit, shared, is_set=is_set)
         self._all.add(streams)
-        await self._server.serve(streams.calls.parts, streams.follow, concurrency=CALLS_PER_STREAM * limit)
+        await self._server.serve(streams.calls.parts, streams.calls.resume, concurrency=PATHS_PER_STREAM * limit)
         try:
             yield streams.open, None
         except BaseException:

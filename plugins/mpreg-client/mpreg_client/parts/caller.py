@@ -11,7 +11,6 @@ import anyio
 from anyio.abc import TaskGroup
 from msgspec import structs
 
-from mpreg_client.compat.switches import is_on
 from mpreg_client.middleware.chain import bypass
 from mpreg_client.parts.channel import Channel
 from mpreg_client.parts.duplex import Duplex
@@ -26,7 +25,7 @@ from mpreg_client.wire.outcomes import explain_timeout
 from mpreg_client.wire.parts import GO_AWAY, INTERRUPTED, KEEPALIVE_S
 from mpreg_client.wire.payload import encode_payload
 from mpreg_client.wire.reasons import Reason, reason_of
-from mpreg_core.api.messages import MessagesApi, Reply, RequestOptions
+from mpreg_core.api.messages import MessagesApi, Reply
 from mpreg_core.backoff import Backoff
 from mpreg_core.errors import (
     ConflictError,
@@ -61,27 +60,20 @@ class Carrier(Protocol):
 
 
 def carrier_of(caller: MessagesApi) -> Carrier:
-    """Return the carrier of a client or node. Any other `MessagesApi` has only requests, so its calls are polled."""
-
-    async def request(it: Opening, path: CallPath) -> Reply:
-        options: dict[str, object] = {
-            "idempotent": it.idempotent,
-            "tags": it.tags,
-            "key": it.key,
-            "headers": it.headers,
-        }
-        options |= {"priority": it.priority, "wait_for_ready": it.wait_for_ready}
-        given: RequestOptions = {name: value for name, value in options.items() if value}  # type: ignore[assignment]
-        given |= {"target": it.target, "timeout": it.timeout_s, "trace": it.trace}
-        return await caller.request(it.service, it.payload, **given)
-
-    return request if is_on("polled-streams") else getattr(caller, "_open_call", request)
+    """Return the carrier of a client or node. Raises `InvalidInputError` for any other `MessagesApi`."""
+    carrier: Carrier | None = getattr(caller, "_open_call", None)
+    if carrier is None:
+        raise InvalidInputError(
+            f"expected a client or an embedded node, got a {type(caller).__name__}, which cannot carry the parts of a "
+            "stream or a body: pass the client itself, and use `add_middleware` to see or change its calls"
+        )
+    return carrier
 
 
 class OutgoingCall(Duplex):
     """A call. It has an `address` once an instance has accepted it. Its user must `close` it, unless it `is_over`.
 
-    It ends with the instance's `End`, with an `error`, or with the `reply` of an instance that pushes no parts.
+    It ends with the instance's `End`, with an `error`, or with the `reply` of a handler that has no parts.
     """
 
     def __init__(self, caller: MessagesApi, opening: Opening) -> None:

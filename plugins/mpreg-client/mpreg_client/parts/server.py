@@ -21,6 +21,7 @@ from mpreg_client.runtime.handler_call import failure_of, stops_task
 from mpreg_client.runtime.nesting import OpenCall, running_call, running_calls, without_deadline
 from mpreg_client.runtime.silence import Silence
 from mpreg_client.runtime.slots import Slots
+from mpreg_client.values.typed import RefusedPayloadError
 from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.parts import GO_AWAY, IDLE_S, INTERRUPTED, service_of
 from mpreg_core.api.messages import Payload, Request, Response
@@ -52,10 +53,15 @@ CallHandler: TypeAlias = Callable[[Request, "IncomingCall"], Awaitable[Payload]]
 """Sends and receives the items of a call. Middleware sees what it returns."""
 
 
-def served_path() -> ServedPath | None:
-    """Return the path of the request that the current handler runs for, if that takes parts."""
+def _served_path() -> ServedPath:
+    """Return the path of the request that the current handler runs for. Raises `RefusedPayloadError` if it has none."""
     call = running_call.get()
-    return None if call is None else call.path
+    if call is None or call.path is None:
+        raise RefusedPayloadError(
+            "expected a call that takes parts, got a plain request: streams and bodies cannot be polled, so call with "
+            "a client or a node itself, and without MPREG_COMPAT=polled-streams"
+        )
+    return call.path
 
 
 class IncomingCall(Duplex):
@@ -190,8 +196,9 @@ class CallServer:
         self._ended_bytes = self._without_slot = 0
         self.is_closed = False
 
-    async def open(self, request: Request, path: ServedPath, wait_s: float) -> Response:
+    async def open(self, request: Request, wait_s: float) -> Response:
         """Start the handler for a request without a deadline. `wait_s` is the time that its opening has left."""
+        path = _served_path()
         if not (self.slots.try_acquire() or await self._wait_for_slot(request.path[-1], wait_s)):
             raise DeclinedError(f"{self.slots.limit} streams are open at this instance; raise its `concurrency`")
         if self.is_closed:
@@ -212,8 +219,9 @@ class CallServer:
                 DelayedTask(AFTER_CANCEL_S, partial(self._abandon, call, call.attempt))
         return await self.slots.wait(wait_s)
 
-    async def resume(self, request: Request, path: ServedPath) -> Response:
-        """Move a call to the path of a `Resume`."""
+    async def resume(self, request: Request) -> Response:
+        """Handle the service `parts`: move a call to the path of a `Resume`."""
+        path = _served_path()
         try:
             resume = msgspec.convert(request.payload, Resume)
         except msgspec.ValidationError as error:

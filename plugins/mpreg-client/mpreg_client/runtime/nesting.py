@@ -11,13 +11,12 @@ from math import inf
 import anyio
 from msgspec import Struct
 
-from mpreg_client.compat.switches import is_on
 from mpreg_client.runtime.awaiters import is_awaited_by
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.calls import HandlerTask
 from mpreg_client.wire.arguments import check_priority
 from mpreg_core.api.messages import Request
-from mpreg_core.errors import MpregError, OverloadedError, RequestError, RequestTimeoutError, ServiceError
+from mpreg_core.errors import MpregError, OverloadedError, RequestError, ServiceError
 from mpreg_core.names import INTERNAL, PARTS
 
 
@@ -58,12 +57,7 @@ class RunningCall(Struct, gc=False, eq=False):
         if self.task is not None and not is_awaited_by(self.task):  # background work may outlive the handler
             return timeout_s
         left_s = self.left_s
-        if left_s:
-            return min(left_s, timeout_s)
-        if is_on("strict-deadlines"):
-            message = "the handler's deadline passed before this request; inherit_deadline=False sends it anyway"
-            raise RequestTimeoutError(message, definite=True)
-        return timeout_s
+        return min(left_s, timeout_s) if left_s else timeout_s
 
     def on_error(self, error: BaseException) -> None:
         """Record that a nested request has failed, or was cancelled."""

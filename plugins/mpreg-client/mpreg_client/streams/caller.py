@@ -9,13 +9,11 @@ from typing import TYPE_CHECKING, Any, Self
 import anyio
 from msgspec import Struct
 
-from mpreg_client.compat.switches import is_on
 from mpreg_client.middleware.chain import MiddlewareChain, OpenOperation
 from mpreg_client.parts.caller import NoItemError, OutgoingCall
 from mpreg_client.parts.messages import End
 from mpreg_client.runtime.call_path import Opening
 from mpreg_client.runtime.own_loop import OwnLoop
-from mpreg_client.streams.compat.caller import PolledStream
 from mpreg_client.streams.orphans import Reader, watch
 from mpreg_client.streams.protocol import STREAM, WINDOW_BYTES
 from mpreg_client.values.typed import read_reply
@@ -71,7 +69,7 @@ class Stream(_AsyncGenerator[T]):  # noqa: UP046
     def __init__(self, caller: MessagesApi, chain: MiddlewareChain, call: StreamCall) -> None:
         self._caller, self._chain, self._call = caller, chain, call
         self._operation: OpenOperation | None = None
-        self._source: OutgoingCall | PolledStream | None = None  # it has no reference back, so a drop is noticed
+        self._source: OutgoingCall | None = None  # it has no reference back, so a drop is noticed
         self._opening: OutgoingCall | None = None  # until an instance has accepted it
         self._stub_call = stub_call.get()
         self._received = 0
@@ -157,7 +155,7 @@ class Stream(_AsyncGenerator[T]):  # noqa: UP046
         source, self._source = self._source, None
         if source is not None:
             self._reader = Reader()  # which nobody watches
-            if isinstance(error, RequestTimeoutError) and not is_on("idle-streams"):
+            if isinstance(error, RequestTimeoutError):
                 source.close(End(error.code, error.message))
             else:
                 source.close(End())
@@ -196,7 +194,7 @@ class Stream(_AsyncGenerator[T]):  # noqa: UP046
             self._source, self._own_loop = source, OwnLoop()
             self._reader.on_wait()
             watch(self._reader)
-            self._poll_if_replied()
+            self._check_streams(source)
         except BaseException as error:
             self._close(error)
             self._operation = None  # else the next iteration would end as if there were no items
@@ -204,15 +202,11 @@ class Stream(_AsyncGenerator[T]):  # noqa: UP046
         finally:
             self._opening = None
 
-    def _poll_if_replied(self) -> bool:
-        """Return True if the instance has pushed no parts, and is polled from now on."""
-        if not isinstance(self._source, OutgoingCall) or (reply := self._source.reply) is None:
-            return False
-        if STREAM not in reply.headers:
+    def _check_streams(self, source: OutgoingCall) -> None:
+        """Raise `InvalidInputError` if the call has ended with the reply of a handler without `yield`."""
+        if source.reply is not None:
             message = f"{self._call.service} has replied with one payload: call it with `request`, or let it `yield`"
-            raise InvalidInputError(message, where=reply.served_by, definite=False)
-        self._source = PolledStream(self._caller, reply)
-        return True
+            raise InvalidInputError(message, where=source.reply.served_by, definite=False)
 
     async def _receive(self) -> bytes | None:
         """Wait for an item, or for the end."""
@@ -232,4 +226,5 @@ class Stream(_AsyncGenerator[T]):  # noqa: UP046
                 raise
             message = f"the stream of {call.service} broke after {self._received} items: {error.message}"
             raise error_of(error.code, message, error.where, delivered=True) from None
-        return await self._receive() if item is None and self._poll_if_replied() else item
+        self._check_streams(source)
+        return item

@@ -9,7 +9,6 @@ from contextvars import ContextVar
 
 import anyio
 
-from mpreg_client.compat.switches import is_on
 from mpreg_client.runtime.background import unwrapped
 from mpreg_client.runtime.loops import current_event_loop
 
@@ -71,7 +70,7 @@ def before_cleanup() -> None:
 async def unless_caller_left[T](wait: Callable[[], Awaitable[T]]) -> T:
     """Wait on behalf of a thread. Raises `CallerLeftError` if it runs a stream whose caller has left."""
     waits = _waits.get()
-    if waits is None or waits.loop is not current_event_loop() or is_on("uninterrupted-steps"):
+    if waits is None or waits.loop is not current_event_loop():
         return await wait()
     if not waits.is_due:
         with anyio.CancelScope() as waits.scope:

@@ -339,7 +339,7 @@ def _is_other_row(cls: type, kind: Any) -> bool:
 
 def _masked(secrets: list[Any]) -> str:
     is_lost = any(it.get_secret_value() not in ("", b"", str(it)) for it in secrets)
-    return str(MaskedError("", type(secrets[0]), has_switch=False)) if is_lost else ""
+    return str(MaskedError("", type(secrets[0]))) if is_lost else ""
 
 
 def _as_own_class(cls: Any, reader: _Reader) -> _Check | None:

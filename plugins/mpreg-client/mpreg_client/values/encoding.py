@@ -114,7 +114,7 @@ def _stored(other: Any) -> object:
 def explain(error: Exception, value: object) -> str:
     """Return why a value was not encoded."""
     if isinstance(error, _BareSecretError):
-        return str(MaskedError(_path_to(error.args[0], value), type(error.args[0]), has_switch=False))
+        return str(MaskedError(_path_to(error.args[0], value), type(error.args[0])))
     return TOO_DEEP if isinstance(error, RecursionError) else str(error)
 
 

@@ -6,7 +6,6 @@ from typing import Any
 
 import msgspec
 
-from mpreg_client.compat.switches import is_on
 from mpreg_client.values.annotations import (
     SCALARS,
     by_class,
@@ -27,18 +26,17 @@ _MASK = b'"**********"'
 class MaskedError(ValueError):
     """A value holds a secret, of which pydantic would send only the mask."""
 
-    def __init__(self, path: str, kind: Any, *, has_switch: bool = True) -> None:
-        switch = ", or set MPREG_COMPAT=masked-secrets" if has_switch else ""
+    def __init__(self, path: str, kind: Any) -> None:
         super().__init__(
             f"{path} is a {kind.__name__}, and would arrive masked; to send it, declare a plain type, or reveal it in a"
-            f" model's `field_serializer`; to send the mask, pass `model_dump(mode='json')`{switch}"
+            " model's `field_serializer`; to send the mask, pass `model_dump(mode='json')`"
         )
 
 
 def check_unmasked(model: Any, text: bytes) -> None:
     """Raise `MaskedError` if a model's JSON has a mask in place of a secret."""
     has_stars = _STAR in text and b"****" in text  # the search for one byte is much faster
-    if (has_stars or _declares_secrets(type(model))) and not is_on("masked-secrets"):  # a subclass has its own mask
+    if has_stars or _declares_secrets(type(model)):  # a subclass has its own mask
         for path, value, part in _paired(model, msgspec.json.decode(text), type(model).__name__):
             if is_secret(value) and _is_masked(value, part):
                 raise MaskedError(path, type(value))

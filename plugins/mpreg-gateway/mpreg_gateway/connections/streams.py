@@ -7,10 +7,10 @@ sweep checks all timeouts, because a timer for each wait would cost as much as t
 import socket
 import struct
 import time
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Protocol
 
 import anyio
 
@@ -29,34 +29,6 @@ HELD_PER_FREE = 8
 """A service gets no more connections once it holds so many for each free one. Some are thus left for the others."""
 
 
-class Stream(Protocol):
-    """A connection. Its calls raise `TimeoutError` after `timeout_s` without progress, and `OSError` if it breaks."""
-
-    def is_idle(self) -> bool:
-        """Return True unless the peer is known to have closed it, or to have sent unread bytes."""
-
-    def on_reuse(self) -> None:
-        """Note that the next bytes begin a request on a connection that was idle."""
-
-    async def receive(self, timeout_s: float) -> bytes:
-        """Return the next bytes, or none at the end. Sending on this stream restarts the timeout."""
-
-    async def relay(self, consume: Callable[[bytes], bool], timeout_s: float) -> bool:
-        """Give the next bytes to `consume`, for as long as that returns True. Return False at the end of the stream."""
-
-    def send_nowait(self, data: bytes) -> bytes:
-        """Send what fits without a wait, and return the rest."""
-
-    async def send(self, data: bytes, timeout_s: float) -> None:
-        """Send all of `data`, and wait while the peer has no room."""
-
-    async def send_eof(self) -> None:
-        """End this direction."""
-
-    def close(self) -> None:
-        """Close it. No task may be waiting in it."""
-
-
 class Streams:
     """The open streams of one owner, who calls `sweep` every `SWEEP_S`."""
 
@@ -65,7 +37,7 @@ class Streams:
         self.read_bytes = read_bytes
         self.loop = running_asyncio_loop()
         self.one_shot = one_shots()
-        self.open: set[BufferedStream] = set()
+        self.open: set[Stream] = set()
         if self.loop is not None:
             say_asyncio()
 
@@ -80,8 +52,11 @@ class Streams:
             stream.close()
 
 
-class BufferedStream:
-    """The receiving half of a `Stream`. `on_end` is called if the peer ends the stream."""
+class Stream(ABC):
+    """A connection. Its calls raise `TimeoutError` after `timeout_s` without progress, and `OSError` if it breaks.
+
+    `on_end` is called if the peer ends the stream.
+    """
 
     def __init__(self, streams: Streams) -> None:
         self.is_ended = False
@@ -97,12 +72,14 @@ class BufferedStream:
         streams.open.add(self)
 
     def is_idle(self) -> bool:
+        """Return True unless the peer is known to have closed it, or to have sent unread bytes."""
         return not (self.is_ended or self._chunks)
 
-    def on_reuse(self) -> None:
-        pass
+    def on_reuse(self) -> None:  # noqa: B027
+        """Note that the next bytes begin a request on a connection that was idle."""
 
     async def receive(self, timeout_s: float) -> bytes:
+        """Return the next bytes, or none at the end. Sending on this stream restarts the timeout."""
         if not (self._chunks or self.is_ended):
             self._timeout_s, self._since = timeout_s, time.monotonic()
             self._waiter = waiter = self._streams.one_shot()
@@ -121,7 +98,10 @@ class BufferedStream:
         return data
 
     async def relay(self, consume: Callable[[bytes], bool], timeout_s: float) -> bool:
-        """The callback that gets the bytes calls `consume`, so they wake no task."""
+        """Give the next bytes to `consume`, for as long as that returns True. Return False at the end of the stream.
+
+        The callback that gets the bytes calls `consume`, so they wake no task.
+        """
         while self._chunks:
             if not consume(await self.receive(timeout_s)):
                 return True
@@ -138,7 +118,20 @@ class BufferedStream:
             raise self._refusal
         return True
 
+    @abstractmethod
+    def send_nowait(self, data: bytes) -> bytes:
+        """Send what fits without a wait, and return the rest."""
+
+    @abstractmethod
+    async def send(self, data: bytes, timeout_s: float) -> None:
+        """Send all of `data`, and wait while the peer has no room."""
+
+    @abstractmethod
+    async def send_eof(self) -> None:
+        """End this direction."""
+
     def close(self) -> None:
+        """Close it. No task may be waiting in it."""
         self._streams.open.remove(self)
         self.is_ended, self.on_end = True, None
         self._wake(in_time=True)
@@ -161,6 +154,7 @@ class BufferedStream:
                 self._refusal = error
         self._wake(in_time=True)
 
+    @abstractmethod
     def _on_drained(self) -> None:
         """Go on after the stream has held as much as one read."""
 
@@ -176,8 +170,8 @@ class BufferedStream:
             waiter.set_result(in_time)
 
 
-class SocketStream(BufferedStream):
-    """Implements `Stream` for a non-blocking socket, which it owns."""
+class SocketStream(Stream):
+    """The stream of a non-blocking socket, which it owns."""
 
     def __init__(self, connected: socket.socket, streams: Streams) -> None:
         with suppress(OSError):  # the first read reports a reset

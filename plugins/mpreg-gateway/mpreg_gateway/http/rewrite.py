@@ -1,7 +1,6 @@
 """Reads what a request asks of the gateway, and makes the head that its application gets."""
 
 import re
-from random import getrandbits
 from urllib.parse import unquote, unquote_to_bytes
 
 from mpreg_core import Affinity, Destination, GatewayRequest
@@ -27,7 +26,6 @@ from mpreg_node import BalancerNeeds
 _ABSOLUTE = re.compile(rb"http://(?:[^/?#@]*@)?([^/?#]*)(.*)", re.IGNORECASE)
 _WITH_HOST = re.compile(rb"(?:https?:)?//([^/?#]*)(.*)", re.IGNORECASE)
 _CARRIES_HTTP = re.compile(rb"\b(?:h2c?|http|tls)\b", re.IGNORECASE)
-_TRACEPARENT = re.compile(rb"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}(-.*)?")
 _CHUNKED = b"Transfer-Encoding: chunked\r\n"
 _PARENT_SEGMENT = re.compile(rb"[/\\]\.\.(?:[/\\;#]|$)")
 
@@ -153,13 +151,6 @@ class Routed:
     def add_fields(self, lines: bytes) -> None:
         """Add lines of the gateway's own, which the client's `Connection` cannot remove."""
         self._fields += lines
-
-    def start_trace(self) -> None:
-        """Add a `traceparent`, unless the request has one that is valid (W3C Trace Context, section 4.3)."""
-        traces = [line.partition(b":")[2].strip() for line in self.head.lines if line[:12].lower() == b"traceparent:"]
-        if len(traces) != 1 or not _TRACEPARENT.fullmatch(traces[0]):
-            self.head.drop((b"traceparent", b"tracestate"))
-            self._fields += b"traceparent: 00-%032x-%016x-01\r\n" % (getrandbits(128) or 1, getrandbits(64) or 1)
 
     def claimed_services(self) -> set[str]:
         """Return the values of `X-Mpreg-Service`."""

@@ -1,4 +1,7 @@
-"""The calls of a tunnel, as MessagePack in the payload of requests. Fields are only appended."""
+"""The calls of a tunnel, as MessagePack in the payload of requests. Fields are only appended.
+
+The tags 2 and 3 are reserved.
+"""
 
 from typing import Annotated, Any, TypeAlias
 
@@ -11,7 +14,7 @@ from mpreg_gateway.options import TIMEOUT_S_MAX
 from mpreg_node import FeatureAccess
 
 POLL_S, TRANSIT_S = 5.0, 3.0
-"""The longest wait of a `Watch` or a `Read`, and the time that a call may spend between the nodes."""
+"""The longest wait of a `Watch`, and the time that a call may spend between the nodes."""
 
 Seconds: TypeAlias = Annotated[float, Meta(gt=0, le=TIMEOUT_S_MAX)]
 
@@ -27,33 +30,14 @@ class RelayError(ConnectionError):
 class Open(Struct, array_like=True, tag=1):
     """Opens a tunnel to a registered endpoint. The hub closes it after `idle_s` without a call.
 
-    `is_raw`: the hub begins no TLS, also to an https endpoint. A hub that takes the gateway's `name` for the tunnel
-    pushes its bytes. Between older nodes, the gateway uses `Write` and `Read` instead.
+    `is_raw`: the hub begins no TLS, also to an https endpoint. The gateway chooses the random `name` of the tunnel.
     """
 
     service: str
     key: str
     idle_s: Seconds
-    is_raw: bool = False
-    name: Annotated[str, Meta(max_length=64)] = ""
-
-
-class Write(Struct, array_like=True, tag=2):
-    """Sends bytes, or ends the direction if there are none. The response comes when the socket has taken them.
-
-    `is_first`: they begin a request, so the hub must not send them if the application has closed the connection.
-    """
-
-    tunnel: str
-    data: bytes
-    is_first: bool
-
-
-class Read(Struct, array_like=True, tag=3):
-    """A long poll for the application's next bytes."""
-
-    tunnel: str
-    wait_s: Seconds
+    is_raw: bool
+    name: Annotated[str, Meta(min_length=1, max_length=64)]
 
 
 class Close(Struct, array_like=True, tag=4):
@@ -63,7 +47,10 @@ class Close(Struct, array_like=True, tag=4):
 
 
 class Push(Struct, array_like=True, tag=5):
-    """The next bytes from either end, or the end of that direction if there are none. `is_first` is as in `Write`."""
+    """The next bytes from either end, or the end of that direction if there are none.
+
+    `is_first`: they begin a request, so the hub must not send them if the application has closed the connection.
+    """
 
     tunnel: str
     number: int
@@ -79,18 +66,18 @@ class Watch(Struct, array_like=True, tag=6):
     wants_room: bool
 
 
-Call: TypeAlias = Open | Write | Read | Close | Push | Watch
+Call: TypeAlias = Open | Close | Push | Watch
 
 
 class TunnelState(Struct, array_like=True):
-    """The response to each call about a tunnel. `data` is None if nothing was read, and empty at the end.
+    """The response to each call about a tunnel. Only that to an `Open` names the `tunnel`.
 
     `error` is set if the connection to the application failed, and `is_unsent` if it got nothing of this call. If the
     receiver `is_full`, the sender is to wait for room.
     """
 
     tunnel: str = ""
-    data: bytes | None = None
+    reserved: None = None
     error: str = ""
     is_unsent: bool = False
     is_full: bool = False

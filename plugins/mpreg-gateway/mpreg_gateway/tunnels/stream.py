@@ -13,7 +13,7 @@ import anyio
 
 from mpreg_client.wire.services import GATEWAY_STREAM
 from mpreg_core import MpregError
-from mpreg_gateway.connections.streams import SWEEP_S, BufferedStream, Streams
+from mpreg_gateway.connections.streams import SWEEP_S, Stream, Streams
 from mpreg_gateway.tunnels.calls import (
     POLL_S,
     TRANSIT_S,
@@ -50,8 +50,8 @@ class Link:
     extra_calls: int = 0
 
 
-class TunnelStream(BufferedStream):
-    """Implements `Stream` at one end of the tunnel `name`, whose other end is at `peer`.
+class TunnelStream(Stream):
+    """One end of the tunnel `name`, whose other end is at `peer`.
 
     The hub's end knows whether its connection `is_stale`: the application has closed it.
     """

@@ -11,9 +11,8 @@ import anyio
 
 from mpreg_applications.egress import EgressFilter
 from mpreg_client.wire.services import GATEWAY_TUNNEL
-from mpreg_core import MpregError, OverloadedError
+from mpreg_core import InvalidInputError, MpregError, OverloadedError
 from mpreg_core.sockets import connections_max
-from mpreg_gateway.compat.polled_tunnels import HeldTunnel, PolledTunnel
 from mpreg_gateway.connections.dialer import CONNECT_S, HANDSHAKE_S, Dialer
 from mpreg_gateway.connections.streams import HELD_PER_FREE, SWEEP_S, SocketStream, Stream, Streams
 from mpreg_gateway.tunnels.calls import POLL_S, TRANSIT_S, Call, Open, RelayError, TunnelState, ask, decode, encode
@@ -33,7 +32,7 @@ class Tunnels:
         self._allows = EgressFilter(networks).allows
         self._streams = Streams(access.start_soon, WINDOW_BYTES)
         self._dialer = Dialer(self._streams)
-        self._ends: dict[tuple[str, str], TunnelStream | HeldTunnel] = {}
+        self._ends: dict[tuple[str, str], TunnelStream] = {}
         self._held: Counter[str] = Counter()  # the connections to applications, by service
         self._held_max = connections_max(TUNNELS_MAX)
         access.count_in_flight(lambda: sum(it.is_busy for it in self._ends.values()))
@@ -43,9 +42,7 @@ class Tunnels:
         try:
             while True:
                 await anyio.sleep(SWEEP_S)
-                self._streams.sweep(now := time.monotonic())
-                for it in [it for it in self._ends.values() if isinstance(it, HeldTunnel) and it.has_expired(now)]:
-                    it.close()
+                self._streams.sweep(time.monotonic())
         finally:
             self._streams.close()
 
@@ -61,12 +58,10 @@ class Tunnels:
             if isinstance(error, MpregError):
                 raise RelayError(f"cannot be reached through {ticket.hub}: {error.message}") from error
             raise
-        if state.tunnel == name:
-            return stream
-        stream.close()
         if state.error:
+            stream.close()
             raise ConnectionError(state.error)
-        return PolledTunnel(self._access, ticket.hub, state.tunnel)
+        return stream
 
     def _add(self, streams: Streams, peer: str, name: str) -> TunnelStream:
         stream = TunnelStream(self._link, streams, peer, name, partial(self._ends.pop, (peer, name)))
@@ -94,21 +89,16 @@ class Tunnels:
         self._held[call.service] += 1
         try:
             connection = await self._dialer.connect(endpoint, self._allows, is_raw=call.is_raw)
+            if (origin, call.name) in self._ends:
+                connection.close()
+                raise InvalidInputError("expected a new name for a tunnel, got that of an open one")
         except BaseException:
             self._held -= Counter((call.service,))
             raise
-        if not call.name or (origin, call.name) in self._ends:  # the gateway of an older release polls
-            name = secrets.token_hex(16)
-            self._ends[origin, name] = HeldTunnel(connection, call.idle_s, partial(self._forget, origin, name, call))
-            return TunnelState(name)
         tunnel = self._add(self._streams, origin, call.name)
         tunnel.is_stale = lambda: connection.is_ended
         self._access.start_soon(self._relay, tunnel, connection, call)
         return TunnelState(call.name)
-
-    def _forget(self, origin: str, name: str, call: Open) -> None:
-        del self._ends[origin, name]
-        self._held -= Counter((call.service,))
 
     async def _relay(self, tunnel: TunnelStream, connection: SocketStream, call: Open) -> None:
         """Pass the bytes on until both directions have ended, the tunnel breaks, or it is idle."""

@@ -28,7 +28,7 @@ CONFIG_DIR = "MPREG_CONFIG_DIR"
 """Within a configuration file, this variable is the file's directory."""
 
 CONFIG_PATH = "MPREG_CONFIG_PATH"
-OTHER_VARIABLES = (CONFIG_PATH, "MPREG_API", "MPREG_COMPAT", "MPREG_PLUGINS", "MPREG_PLUGINS_BLOCK", *CLIENT_VARIABLES)
+OTHER_VARIABLES = (CONFIG_PATH, "MPREG_API", "MPREG_PLUGINS", "MPREG_PLUGINS_BLOCK", *CLIENT_VARIABLES)
 """Variables that are not configuration of a node, but of the programs around it."""
 
 

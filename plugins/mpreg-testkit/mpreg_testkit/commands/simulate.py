@@ -11,7 +11,6 @@ import typer
 from mpreg_cli.program.exits import DONE, NO, REFUSED, USAGE, fail, say
 from mpreg_cli.program.options import OutputOption, wants_json
 from mpreg_cli.program.text import clean, to_json
-from mpreg_client.compat.switches import is_on
 from mpreg_testkit.commands.simulate_output import progress, write_report
 
 if TYPE_CHECKING:
@@ -265,7 +264,7 @@ def _write(
     found = [figures(name, outcome) for name, outcome in outcomes]
     if as_json:
         print(to_json(found if len(found) > 1 else found[0], indent=2))
-    elif compares and not is_on("separate-summaries"):
+    elif compares:
         print("\n\n".join(comparison(outcomes[at : at + 2]) for at in range(0, len(outcomes), 2)))
     else:
         print("\n\n".join(summary(name, outcome) for name, outcome in outcomes))

@@ -6,7 +6,6 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from switches import switched
 
 from mpreg_cli.operate.security.issuance import signing_authority, write_authority
 from mpreg_cli.operate.security.revocation import ISSUED, REVOKED, revoke
@@ -70,10 +69,8 @@ def test_a_pipe_is_not_replaced(tmp_path, capsys):
     assert "expected a regular file" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("names", "mode"), [("", 0o600), ("backup-umask", 0o640)])
-def test_a_switch_leaves_a_backup_to_the_umask_but_no_secret(tmp_path, request, names, mode):
+def test_only_its_owner_can_read_a_new_file(tmp_path, request):
     request.addfinalizer(partial(os.umask, os.umask(0o027)))
-    with switched(names):
-        write(tmp_path / "copy", [])
-        write_atomically(tmp_path / "secret", [], "secret", Path.read_text, 0o600)
-    assert [(tmp_path / it).stat().st_mode & 0o777 for it in ("copy", "secret")] == [mode, 0o600]
+    write(tmp_path / "copy", [])
+    write_atomically(tmp_path / "secret", [], "secret", Path.read_text, 0o600)
+    assert [(tmp_path / it).stat().st_mode & 0o777 for it in ("copy", "secret")] == [0o600, 0o600]

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-from switches import switched
 
 from mpreg_cli.operate.init import operator, output
 from mpreg_node import load_config
@@ -244,14 +243,11 @@ def test_a_missing_issuer_is_a_warning_and_a_damaged_one_an_error(init, cli):
 
 
 @pytest.mark.slow
-def test_only_a_switch_keeps_a_federation_of_0_3_0_from_getting_an_admin(init):
-    with switched("init-hosts-only"):
-        assert "operator" not in init(THREE).output
-        for file in OUT.glob("*/issuer.pem"):
-            file.unlink()
-        before = files()
-        assert (init(THREE).exit_code, files()) == (0, before)
-    assert not (OUT / "operator").exists()
+def test_a_federation_without_an_admin_gets_one(init):
+    init(THREE)
+    shutil.rmtree(OUT / "operator")
+    for file in OUT.glob("*/issuer.pem"):
+        file.unlink()
     init(THREE)
     assert "operator/admin.pem" in files()
 

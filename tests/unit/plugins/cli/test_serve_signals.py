@@ -5,7 +5,6 @@ from unittest.mock import Mock
 
 import anyio
 import pytest
-from switches import switched
 
 from mpreg_cli.services.serve import http_server, terminal
 
@@ -38,7 +37,5 @@ def test_sigwinch_is_forwarded_unless_the_terminal_was_resized(sent_for, monkeyp
     assert sent_for(signal.SIGWINCH, signal.SIGWINCH) == [signal.SIGWINCH] * forwarded
 
 
-def test_a_switch_lets_a_quick_second_signal_kill(sent_for):
+def test_a_quick_second_signal_is_a_copy_of_the_first(sent_for):
     assert sent_for(signal.SIGTERM, signal.SIGTERM) == []
-    with switched("second-signal-kills"):
-        assert sent_for(signal.SIGTERM, signal.SIGTERM) == [signal.SIGKILL]

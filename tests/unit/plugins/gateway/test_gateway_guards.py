@@ -22,12 +22,12 @@ from real_nodes import port_of, until
 from seeds import seeds
 
 from mpreg_client import Client
-from mpreg_core import ForbiddenError
+from mpreg_core import ForbiddenError, InvalidInputError
 from mpreg_gateway import server
 from mpreg_gateway.connections.upstreams import Upstreams
 from mpreg_gateway.http.refusal import STATUS_OF
 from mpreg_gateway.options import GatewayOptions
-from mpreg_gateway.tunnels.calls import Open, Read, TunnelState, ask, encode
+from mpreg_gateway.tunnels.calls import Open, TunnelState, Watch, ask, encode
 from mpreg_node import ConfigProblems, Ticket
 from mpreg_recorder import ring
 from mpreg_recorder.recording import read
@@ -252,13 +252,16 @@ async def test_a_tunnel_leads_to_a_registered_instance_and_belongs_to_its_node(s
         async def call(node, message):
             return await ask(node.api.feature("gateway").access, "g", "mpreg.gateway.tunnel", message, TunnelState, 5)
 
-        assert (await call(it.gateway, Open("web", it.app.url, 1))).error == "is no longer registered"
-        tunnel = (await call(it.gateway, Open("web", "web-1", 1))).tunnel
-        assert await call(it.gateway, Read(tunnel, 0.01)) == TunnelState()
-        assert (await call(it.hub, Read(tunnel, 0.01))).error == "the other node has closed the tunnel"
+        assert (await call(it.gateway, Open("web", it.app.url, 1, False, "t"))).error == "is no longer registered"
+        tunnel = (await call(it.gateway, Open("web", "web-1", 1, False, "t"))).tunnel
+        assert await call(it.gateway, Watch(tunnel, wants_room=True)) == TunnelState()
+        assert (await call(it.hub, Watch(tunnel, wants_room=True))).error == "the other node has closed the tunnel"
+        for name, why in ((tunnel, "expected a new name"), ("", "expected a call of a gateway")):
+            with pytest.raises(InvalidInputError, match=why):
+                await call(it.gateway, Open("web", "web-1", 1, False, name))
         async with Client(port_of(it.hub)) as client:
             with pytest.raises(ForbiddenError):
-                await client.request("mpreg.gateway.tunnel", encode(Open("web", "web-1", 1)), target="g")
+                await client.request("mpreg.gateway.tunnel", encode(Open("web", "web-1", 1, False, "t")), target="g")
 
 
 @pytest.mark.slow

@@ -56,16 +56,6 @@ async def test_only_hop_by_hop_and_forwarded_fields_change(site, path):
         await until(lambda: it.count("requests", path="hubs" if path == "hubs" else "direct") == 9)
 
 
-@pytest.mark.slow
-async def test_a_gateway_that_starts_traces_keeps_only_a_valid_one(site):
-    async with site("own", gateway={"starts_traces": True}) as it:
-        for fields in ("", "traceparent: bad\r\ntracestate: a=1\r\n", f"TraceParent: {TRACE}\r\n"):
-            await it.ask(fields=fields)
-        (new,), (replaced,), kept = (each.values("traceparent") for each in it.app.requests)
-        assert (len(new), new[-3:], len(replaced), kept) == (len(TRACE), "-01", len(TRACE), [TRACE])
-        assert not it.app.requests[1].values("tracestate")
-
-
 @pytest.mark.slow_except_first
 @PATHS
 async def test_each_framing_of_a_response_keeps_the_connection_in_step(site, path):

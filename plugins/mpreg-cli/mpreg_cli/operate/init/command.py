@@ -10,7 +10,6 @@ import typer
 from mpreg_cli.operate.security.ca_defaults import CA, CA_KEY, CONFIG, ISSUER
 from mpreg_cli.program.exits import fail, say
 from mpreg_cli.program.files import read_record
-from mpreg_client.compat.switches import is_on
 
 if TYPE_CHECKING:
     from mpreg_cli.operate.init.layout import Machine
@@ -76,8 +75,6 @@ def _write(file: str, out: Path) -> tuple[list["Machine"], bool]:
     for machine in added:
         config = configuration(machine, [*written, *added], inventory)
         output.write_machine(out, authority, machine, config | {"security": security}, days)
-    if is_on("init-hosts-only"):
-        return added, False
     hubs = [it.host for it in (*written, *added) if it.role == "global"]
     return added, write_operator(out, ca, authority, hubs or [it.host for it in written])
 

@@ -26,7 +26,6 @@ from mpreg_cli.services.serve.notify_relay import NotifyRelay
 from mpreg_cli.services.serve.server_probe import Response, connections_to, is_open, probe
 from mpreg_cli.services.serve.terminal import Terminal
 from mpreg_client import Client
-from mpreg_client.compat.switches import is_on
 from mpreg_core import (
     Cluster,
     Endpoint,
@@ -150,7 +149,7 @@ class HttpServer:
             if number in FORWARDED:
                 send(child, number)
             elif not self._serving.cancel_called:
-                self._repeats_until = anyio.current_time() + (0.0 if is_on("second-signal-kills") else REPEAT_S)
+                self._repeats_until = anyio.current_time() + REPEAT_S
                 self._serving.cancel()
                 notify("STOPPING=1")
                 tasks.start_soon(self._offer_kill)

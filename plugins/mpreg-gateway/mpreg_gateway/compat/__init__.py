@@ -1,1 +1,0 @@
-"""Support for the gateways and hubs of 0.4.0 and older."""
