@@ -158,9 +158,10 @@ BROUGHT = (
 
 SYNTAX = """## Syntax
 
-The file is YAML or JSON, in UTF-8, UTF-16 or Windows-1252. Anchors and merge keys (`<<`) work, and top-level keys that
-begin with `x-` are ignored. A list or a section may be left empty. Files of faults, rolling updates and strategy
-options are read in the same way, but have no variables.
+The file is YAML or JSON, in UTF-8, or in UTF-16 with a byte order mark. Any other encoding is refused, also in a
+comment. Anchors and merge keys (`<<`) work, and top-level keys that begin with `x-` are ignored. A list or a section
+may be left empty. Files of faults, rolling updates and strategy options are read in the same way, but have no
+variables.
 
 | value | forms |
 |---|---|

@@ -2,6 +2,7 @@
 
 import json
 import logging
+from contextlib import nullcontext
 from secrets import token_hex
 from unittest.mock import Mock
 
@@ -10,7 +11,7 @@ from free_ports import free_ports
 from msgspec import structs
 from real_nodes import until
 
-from mpreg_core import Identity, InvalidInputError, StorageError
+from mpreg_core import ConfigError, Identity, InvalidInputError, StorageError
 from mpreg_core.api.node import Reloaded
 from mpreg_node import ConfigProblems, Node, load_config
 from mpreg_node.api.reload import FIXED
@@ -117,8 +118,10 @@ async def test_a_reload_applies_at_a_node_that_cannot_write(node, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("content", "stays"), [(bytes(8), True), (b"sub Doe, John\n", False), (b"", False)])
-async def test_a_reload_keeps_only_the_revocations_that_a_crash_has_overwritten(node, tmp_path, content, stays):
+@pytest.mark.parametrize(
+    ("content", "stays"), [(bytes(8), True), (b"sub an", True), (b"sub Doe, John\n", False), (b"", False)]
+)
+async def test_a_reload_keeps_only_the_revocations_of_a_damaged_file(node, tmp_path, content, stays):
     (revoked := tmp_path / "revoked").write_text("sub ann\n")
     file = File(
         node,
@@ -129,7 +132,8 @@ async def test_a_reload_keeps_only_the_revocations_that_a_crash_has_overwritten(
     )
     async with file.runner as g:
         revoked.write_bytes(content)
-        await g.reload()
+        with pytest.raises(ConfigError, match="NUL bytes") if b"\0" in content else nullcontext():
+            await g.reload()
         assert (Identity("ann", "viewer") in g.plan.authenticator.revoked) == stays
 
 

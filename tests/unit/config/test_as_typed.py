@@ -7,7 +7,6 @@ from typing import Annotated
 import pytest
 from msgspec import Meta, Struct
 
-from mpreg_core.text_files import decode_text
 from mpreg_node.config.decode import Decoder
 from mpreg_node.config.load import read_config
 from mpreg_node.config.problems import ConfigProblems
@@ -36,8 +35,8 @@ def value_of(key, config):
 @pytest.mark.parametrize(
     "content",
     [
-        *(CLEAN.encode(name) for name in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252")),
-        "# Узел\n".encode("cp1251") + CLEAN.encode(),
+        *(CLEAN.encode(name) for name in ("utf-8-sig", "utf-16")),
+        f"\ufeff{CLEAN}".encode("utf-16-be"),
         CLEAN.replace("\n", "\r\n"),
         CLEAN.replace("\n", "\r"),
         CLEAN.replace("\n", "\t\n"),
@@ -64,17 +63,20 @@ def test_an_ordinary_file_gives_the_result_of_a_clean_one(read, content):
 
 
 @pytest.mark.parametrize(
-    ("raw", "text"),
+    ("raw", "line", "cause"),
     [
-        ("a: 1\r\n".encode("utf-16") + b"key: 2\n", "a: 1\nkey: 2\n"),
-        (b"a: 1\n" + "key: 2\r\n".encode("utf-16-le"), "a: 1\nkey: 2\n"),
-        ("a: 上海上海".encode("utf-16"), "a: 上海上海"),
-        ("é\n".encode() + "é\n".encode("cp1252"), "é\né\n"),
-        (b"", ""),
+        (CLEAN.encode("cp1252"), 1, "Windows-1252"),
+        ("node:\n  tags: {a: Москва}".encode("cp1251"), 2, "another encoding"),
+        (b"node: {id: a}\n" + "network: {}\r\n".encode("utf-16-le"), 2, "PowerShell's >>"),
+        ("node: {id: a}\r\n".encode("utf-16") + b"network: {id: 12}", 2, "another encoding"),
+        ("node: {id: a}".encode("utf-16-be"), 1, "NUL bytes"),
+        (CLEAN.encode("utf-32"), 1, "NUL bytes"),
     ],
+    ids=ascii,
 )
-def test_a_file_may_change_its_encoding(raw, text):
-    assert decode_text(raw) == text
+def test_a_file_in_another_encoding_is_refused_with_its_line_and_the_remedy(read, raw, line, cause):
+    with pytest.raises(ConfigProblems, match=f"f.yaml:{line}: expected UTF-8 text, .*{cause}.*save the whole"):
+        read(raw)
 
 
 @pytest.mark.parametrize(
@@ -138,7 +140,7 @@ def test_a_value_means_what_its_author_meant(read, text, key, value):
         ("node:\n\tid: a", "indent with spaces"),
         ("node: {}\n---\nnetwork: {}", "remove the ---"),
         ("node: &n {<<: *n}", "nested deeper"),
-        ("node: {tags: {a: Москва}}".encode("cp1251"), "expected UTF-8 text"),
+        ('node: {tags: {a: "\\ud83d"}}', "without its second half"),
     ],
 )
 def test_an_ambiguous_value_gets_a_message_with_the_cause(read, text, cause):

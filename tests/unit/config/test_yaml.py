@@ -133,7 +133,7 @@ def test_a_replacement_character_in_valid_utf_8_is_text(tmp_path: Path) -> None:
 def test_half_of_a_surrogate_pair_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "hub.json"
     path.write_text('{"a": "\\ud83d"}')
-    with pytest.raises(ConfigProblems, match="expected UTF-8 text"):
+    with pytest.raises(ConfigProblems, match="without its second half"):
         read_file(path)
 
 
@@ -142,7 +142,7 @@ def test_a_file_that_is_no_text_is_refused_with_its_line(tmp_path: Path) -> None
     path.write_bytes(b"a: 1\nb: \xff\xfe")
     with pytest.raises(ConfigProblems) as caught:
         read_file(path)
-    assert str(caught.value) == f"{path}:2: expected UTF-8 text, got other bytes"
+    assert str(caught.value).startswith(f"{path}:2: expected UTF-8 text, got another encoding")
 
 
 @pytest.mark.parametrize(("name", "reason"), [("absent.yaml", "No such file or directory"), (".", "Is a directory")])

@@ -170,3 +170,18 @@ def test_a_pem_file_in_utf_16_is_told_so(tmp_path):
     (tmp_path / "ca").write_text(ROOT.certificate.public_bytes(Encoding.PEM).decode(), encoding="utf-16")
     with pytest.raises(ConfigError, match="is in UTF-16; save it as ASCII"):
         tls_context(str(tmp_path / "ca"))
+
+
+@pytest.mark.parametrize(
+    ("second", "cause"),
+    [
+        (revoking(ROOT, 2)[:-40], "may be cut"),
+        (revoking(ROOT, 2).decode().encode("utf-16-le"), "(?i:UTF-16)"),
+    ],
+    ids=["cut", "appended by PowerShell"],
+)
+def test_a_list_that_cannot_be_read_is_not_left_out(tmp_path, second, cause):
+    with pytest.raises(ConfigError, match=cause):
+        start(tmp_path, [LEAF, MIDDLE], [ROOT], revoking(MIDDLE, 99) + second)
+    with pytest.raises(ConfigError, match=cause):
+        tls_context(str(tmp_path / "ca"), crl_file=str(tmp_path / "crl"))

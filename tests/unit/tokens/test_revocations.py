@@ -2,6 +2,7 @@
 
 import pytest
 
+from mpreg_core import ConfigError
 from mpreg_core.api.identity import Identity
 from mpreg_node.security.jwt import Tokens
 from mpreg_node.security.token_files import read_revocations
@@ -22,12 +23,10 @@ def revoked(tokens, subject, at_s=0, token_id=""):
 @pytest.mark.parametrize(
     "raw",
     [
-        *(TEXT.encode(encoding) for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32")),
+        *(TEXT.encode(encoding) for encoding in ("utf-8", "utf-8-sig", "utf-16")),
         TEXT.replace("\r\n", "\r").encode(),
-        "# für Jörg\nsub billing # Jörg\njti 3f2a".encode("latin-1"),
+        "# für Jörg\nsub billing # Jörg\njti 3f2a".encode(),
         "sub billing\n".encode("utf-8-sig") + "jti 3f2a\n".encode("utf-8-sig"),
-        b"sub billing\n" + "jti 3f2a\r\n".encode("utf-16"),
-        "sub billing\r\n".encode("utf-16") + b"jti 3f2a\n",
         b"sub billing#left in May\njti 3f2a#stolen\n",
         b"  SUB\tbilling \nJti:  3f2a\n",
         b"- sub: \"billing\"  # gone\n// too\njti='3f2a'\n",
@@ -73,13 +72,13 @@ def test_a_name_is_not_cut(file, line, ended, spared):
         b'sub "a',
         b'sub "c", "d"',
         b"jti a b",
-        "sub Иван".encode("cp1251"),
+        "sub J\ufffdrg".encode(),
         b"jti eyJhb.eyJz.c2ln",
     ],
 )
 def test_a_line_that_is_not_understood_is_named_and_voids_no_other(file, line):
     file.write_bytes(b"sub a\n" + line + b"\nsub b\n")
-    found, (error,) = read_revocations(str(file))
+    found, (error,), _ = read_revocations(str(file))
     assert found == {("sub", "a"), ("sub", "b")}
     assert "in line 2 of" in error.message
 
@@ -90,6 +89,47 @@ def test_lines_that_are_overwritten_with_nuls_stay_in_force_and_are_reported(fil
     tokens = Tokens("planet", revoked_file=str(file))
     file.write_bytes(text[:kept].ljust(len(text), b"\0"))
     assert ("NUL bytes" in tokens.problems(2000)[0], revoked(tokens, "bob", 2)) == (True, True)
+
+
+UNREADABLE = {
+    "Windows-1252": "sub Jörg\r\n".encode("cp1252"),
+    "UTF-16 without its mark": "sub bob\r\n".encode("utf-16-le"),
+    "PowerShell has appended": b"sub bob\n" + "sub eve\r\n".encode("utf-16-le"),
+    "PowerShell has appended to a comment": b"# left" + "sub eve\r\n".encode("utf-16-le"),
+    "joined with UTF-16": b"sub bob\n" + "sub eve\r\n".encode("utf-16"),
+    "bash has appended to UTF-16": "sub bob\r\n".encode("utf-16") + b"sub eve\n",
+    "cut within a letter": "sub Jö".encode()[:-1],
+    "overwritten by a crash": bytes(8),
+}
+
+
+@pytest.mark.parametrize("raw", UNREADABLE.values(), ids=UNREADABLE)
+def test_a_file_that_cannot_be_read_prevents_a_start_and_lifts_nothing(file, raw):
+    file.write_text("sub ann\n")
+    tokens = Tokens("planet", revoked_file=str(file))
+    file.write_bytes(raw)
+    assert ("UTF-8" in tokens.problems(2000)[0], revoked(tokens, "ann", 2)) == (True, True)
+    with pytest.raises(ConfigError, match=r"line \d.*UTF-8"):
+        Tokens("planet", revoked_file=str(file))
+
+
+@pytest.mark.parametrize("cut", ["sub an", "sub ann", "sub ann\nsub bo"])
+def test_a_file_that_ends_within_a_line_lifts_nothing_until_it_has_its_line_break(file, cut, caplog):
+    file.write_text("sub ann\nsub bob\n")
+    tokens = Tokens("planet", revoked_file=str(file))
+    file.write_text(cut)
+    assert "may be cut" in tokens.problems(2000)[0]
+    assert (revoked(tokens, "ann", 2), revoked(tokens, "bob", 2)) == (True, True)
+    file.write_text(f"{cut}\n")
+    assert (tokens.problems(4000), revoked(tokens, "bob", 4)) == ([], False)
+    assert (caplog.records[-1].event, "sub 'bob'" in caplog.messages[-1]) == ("RevocationsLifted", True)
+
+
+def test_a_line_may_be_added_without_a_line_break(file):
+    file.write_text("sub ann")
+    tokens = Tokens("planet", revoked_file=str(file))
+    file.write_text("sub ann\nsub bob")
+    assert (tokens.problems(2000), revoked(tokens, "bob", 2)) == ([], True)
 
 
 def test_an_error_never_lifts_a_revocation(file):
@@ -129,12 +169,6 @@ def test_a_line_that_probably_revokes_nobody_is_named_until_its_name_has_quotes(
     assert "one name in line 2 of" in tokens.problems(0)[0]
     file.write_text(f'{kind} "{name}"\nsub Ann Lee # left, at last (May)\nsub CN=Ann, O=Corp\nsub pubsub\nsub b,\n')
     assert (tokens.problems(2000), revoked(tokens, name, 2, token_id=name)) == ([], True)
-
-
-def test_a_name_may_be_in_windows_1252(file):
-    file.write_bytes("sub Jörg\r\n".encode("cp1252"))
-    found, errors = read_revocations(str(file))
-    assert (("sub", "Jörg") in found, errors) == (True, [])
 
 
 def test_the_digest_changes_with_the_revocations_and_with_nothing_else(file):

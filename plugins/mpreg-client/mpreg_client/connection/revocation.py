@@ -15,9 +15,9 @@ from cryptography import x509
 from mpreg_client.connection.lineage import stated_lineage
 from mpreg_client.connection.remedies import CRL_EXPIRED, CRL_INVALID, NO_CRL, REVOKED, UNSPECIFIED
 from mpreg_core.sockets import certificate_of
-from mpreg_core.text_files import PEM_BYTES_MAX, read_file_bytes
+from mpreg_core.text_files import PEM_BYTES_MAX, read_text_file
 
-_PEM = re.compile(rb"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
+_PEM = re.compile(r"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
 _UNREADABLE = (ValueError, TypeError, x509.InvalidVersion, x509.DuplicateExtension)
 
 
@@ -39,12 +39,12 @@ class _List(NamedTuple):
     serials: frozenset[int]
 
 
-def load_pem_lists(pem: bytes) -> list[x509.CertificateRevocationList]:
+def load_pem_lists(pem: str) -> list[x509.CertificateRevocationList]:
     """Return all revocation lists in PEM; the library loads only the first. Raises `ValueError`."""
-    if len(blocks := _PEM.findall(pem)) < pem.count(b"-----BEGIN X509 CRL"):
+    if len(blocks := _PEM.findall(pem)) < pem.count("-----BEGIN X509 CRL"):
         raise ValueError("a list has no END line, so the file may be cut; copy it again")
     try:
-        return [x509.load_pem_x509_crl(block) for block in blocks]
+        return [x509.load_pem_x509_crl(block.encode()) for block in blocks]
     except x509.InvalidVersion as error:
         raise ValueError(str(error)) from None
 
@@ -54,9 +54,9 @@ def refuse_revoked(context: ssl.SSLContext, crl_file: str) -> None:
 
     The CAs that it trusts by now need a list. Those that it gets later, such as the system's, do not.
     """
-    pem = read_file_bytes(crl_file, PEM_BYTES_MAX)
+    crls = load_pem_lists(read_text_file(crl_file, PEM_BYTES_MAX))
     context.load_verify_locations(crl_file)  # OpenSSL checks the syntax
-    lists = [_List(crl, _issuer(crl), frozenset(entry.serial_number for entry in crl)) for crl in load_pem_lists(pem)]
+    lists = [_List(crl, _issuer(crl), frozenset(entry.serial_number for entry in crl)) for crl in crls]
     authorities = frozenset(context.get_ca_certs(binary_form=True))
 
     def check(secured: ssl.SSLSocket | ssl.SSLObject) -> None:

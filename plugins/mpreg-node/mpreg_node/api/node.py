@@ -289,7 +289,7 @@ class Node:
         core = self.driver.core.itself
         roles = core.clients.authorization()
         if before.authenticator is not None and after.authenticator is not None:
-            after.authenticator.revoked.keep_lost_lines(before.authenticator.revoked)
+            after.authenticator.revoked.follow(before.authenticator.revoked)
         change(self.driver, before, after)
         self._node.role_history.note(roles, core.clients.authorization(), core.replication.store.revision)
         self._internal.on_reload()

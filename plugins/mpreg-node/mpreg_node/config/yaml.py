@@ -15,7 +15,7 @@ from pathlib import Path as FilePath
 
 import yaml
 
-from mpreg_core.text_files import NOT_DECODED, decode_text, read_file_bytes
+from mpreg_core.text_files import NotTextError, read_text_file
 from mpreg_node.config.problems import ConfigProblems, Layer, Origin, Path, Problem, dotted
 
 BYTES_MAX = 1024 * 1024
@@ -28,9 +28,6 @@ _QUOTED = re.compile(r"'([^']*)'|\"([^\"]*)\"")
 _HARMLESS = re.compile(r".{0,2}|<[a-z ]+>")  # a mark, or the parser's own name of a token
 _TAGGED = "tags are not allowed; a string that begins with ! needs quotes"
 _TOO_DEEP = f"nested deeper than {DEPTH_MAX} levels"
-_NOT_DECODED = "expected UTF-8 text, got other bytes"
-_LOST = "\ufdd0"
-"""A noncharacter that marks bytes of an unknown encoding. U+FFFD cannot: it is valid in a UTF-8 file."""
 
 _TAB_INDENT = re.compile(r"^ *\t[ \t]*(?=[^\s#])|\\\t", re.MULTILINE)
 """Tabs that are no mere separators: those that indent, and the escape of a tab."""
@@ -95,12 +92,12 @@ def read_file(
     A no-break space counts as a space. A value for which `is_verbatim` is true keeps it, as YAML says.
     """
     try:
-        raw = read_file_bytes(path, BYTES_MAX)
+        text = read_text_file(path, BYTES_MAX)
+    except NotTextError as error:
+        raise ConfigProblems([Problem(str(path), error.line, "", error.reason)]) from None
     except OSError as error:
         raise ConfigProblems([Problem(str(path), 0, "", f"cannot be read: {error.strerror or error}")]) from error
-    text, strict = decode_text(raw), None
-    if text.count(NOT_DECODED) > raw.count(NOT_DECODED.encode()):
-        text = text.replace(NOT_DECODED, _LOST)
+    strict = None
     if NO_BREAK_SPACE in text:
         with suppress(ConfigProblems):
             strict = read_text(text, str(path))
@@ -220,11 +217,11 @@ class _Reader:
 
     def _text(self, node: yaml.ScalarNode) -> str:
         text: str = node.value
-        if not text.isascii():  # JSON escapes a character above U+FFFF as two surrogates
-            text = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
-            if _LOST in text or text.count(NOT_DECODED) > node.value.count(NOT_DECODED):
-                self._problem(node, (), _NOT_DECODED)
-        return text
+        try:  # JSON escapes a character above U+FFFF as two surrogates
+            return text.encode("utf-16", "surrogatepass").decode("utf-16")
+        except UnicodeDecodeError:
+            self._problem(node, (), r"expected whole characters, got an escape such as \ud83d without its second half")
+            return ascii(text)
 
     def _scalar(self, node: yaml.ScalarNode, path: Path) -> object:
         text = self._text(node)

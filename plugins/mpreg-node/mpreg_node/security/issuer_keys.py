@@ -20,7 +20,6 @@ from weakref import WeakValueDictionary
 from joserfc.jwk import KeySet
 
 from mpreg_core import __version__
-from mpreg_core.text_files import decode_text
 from mpreg_node.config.decode import without_user
 from mpreg_node.config.endpoints import is_loopback
 from mpreg_node.security.key_sets import KEY_SET_BYTES_MAX, parse_key_set
@@ -128,23 +127,23 @@ def issuer_keys(issuer: str, url: str | None, interval_s: float) -> IssuerKeys:
 def fetch_key_set(issuer: str, url: str | None) -> KeySet:
     """Fetch a key set, directly or by OpenID Connect Discovery 1.0. Raises `ValueError` with the URL and the cause."""
     at = url or issuer.rstrip("/") + DISCOVERY_PATH
-    text = _get(at)
-    document = _json_object(text)
+    body = _get(at)
+    document = _json_object(body)
     if "jwks_uri" in document:
         if url is None and document.get("issuer") != issuer:  # section 4.3
             got = f"{document.get('issuer')!r:.200}"
             raise ValueError(f"{at}: expected the issuer {issuer!r}, got {got}; write it exactly as the provider does")
         at = _checked(at, str(document["jwks_uri"]))
-        text = _get(at)
+        body = _get(at)
     try:
-        return parse_key_set(text)
+        return parse_key_set(body)
     except ValueError as error:
         raise ValueError(f"{at}: expected a JSON Web Key Set or a discovery document: {error}") from None
 
 
-def _json_object(text: str) -> dict[str, Any]:
+def _json_object(body: bytes) -> dict[str, Any]:
     try:
-        found = json.loads(text)
+        found = json.loads(body)
     except ValueError, RecursionError:
         return {}
     return found if isinstance(found, dict) else {}
@@ -167,7 +166,7 @@ class _Redirects(urllib.request.HTTPRedirectHandler):
         return super().redirect_request(req, fp, code, msg, headers, _checked(req.full_url, newurl))
 
 
-def _get(url: str) -> str:
+def _get(url: str) -> bytes:
     proxies = urllib.request.ProxyHandler({} if is_loopback(urlsplit(url).hostname or "") else None)
     request = urllib.request.Request(url, headers={"accept": ACCEPT, "user-agent": f"mpreg/{__version__}"})
     try:
@@ -183,4 +182,4 @@ def _get(url: str) -> str:
         raise ValueError(f"{without_user(url)}: {why}{advice}") from None
     if len(body) > KEY_SET_BYTES_MAX:
         raise ValueError(f"{url}: expected at most {KEY_SET_BYTES_MAX} bytes, got more")
-    return decode_text(body)
+    return body

@@ -24,7 +24,7 @@ _MEMBERS = ("kty", "kid", "alg", "crv", "n", "e", "x", "y")
 """The members that verification needs. Providers add others, which may be malformed."""
 
 
-def parse_key_set(text: str) -> KeySet:
+def parse_key_set(text: str | bytes) -> KeySet:
     """Return the signature keys in a key set, or in a single key.
 
     A key of another use or of an unknown kind is left out (RFC 7517, section 5). Raises `ValueError` if no key is

@@ -3,7 +3,6 @@
 OpenSSL could check them, too, but only for new connections. A stolen key would keep its open ones.
 """
 
-import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -12,19 +11,18 @@ from hashlib import sha256
 from cryptography import x509
 
 from mpreg_client.connection.lineage import stated_lineage
+from mpreg_client.connection.revocation import load_pem_lists
 from mpreg_client.connection.tls import reason_of
 from mpreg_core.errors import ConfigError
-from mpreg_core.text_files import PEM_BYTES_MAX, decode_text, read_file_bytes, read_text_file
+from mpreg_core.text_files import PEM_BYTES_MAX, decode_text, read_file_bytes
 from mpreg_node.security.authority import has_signed
-
-_PEM = re.compile(r"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
 
 
 class RevokedCertificates:
     """The certificates in `crl_file`: PEM lists of several CAs, or one DER list. Raises `ConfigError`.
 
     The CA of each list must be in `ca_file`, or among the intermediate CAs in `cert_file`. An empty list may also
-    be of an unknown CA with the name of a known one: 0.4.0 wrote such a list for the hubs' intermediate CA.
+    be of an unknown CA with the name of a known one: the hubs' intermediate CA has the name of its root.
     """
 
     def __init__(self, crl_file: str, ca_file: str, cert_file: str) -> None:
@@ -98,14 +96,13 @@ def _has_issued(ca: x509.Certificate, certificate: x509.Certificate) -> bool:
 
 
 def _certificates(file: str) -> list[x509.Certificate]:
-    return x509.load_pem_x509_certificates(read_text_file(file, PEM_BYTES_MAX).encode())
+    return x509.load_pem_x509_certificates(read_file_bytes(file, PEM_BYTES_MAX))
 
 
 def _lists(file: str) -> list[x509.CertificateRevocationList]:
     raw = read_file_bytes(file, PEM_BYTES_MAX)
-    if parts := _PEM.findall(decode_text(raw)):
-        return [x509.load_pem_x509_crl(part.encode()) for part in parts]
-    try:
+    with suppress(ValueError):
         return [x509.load_der_x509_crl(raw)]
-    except ValueError:
-        raise ValueError("it has none") from None
+    if lists := load_pem_lists(decode_text(raw)):
+        return lists
+    raise ValueError("it has none")

@@ -2,23 +2,21 @@
 
 import re
 import unicodedata
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from mpreg_core.errors import ConfigError
-from mpreg_core.text_files import NOT_DECODED, read_text_file
+from mpreg_core.text_files import read_text_file
 
 if TYPE_CHECKING:
     from joserfc.jwk import KeySet
 
+REVOKED_FILE = "security.authentication.revoked_file"
 REVOKED_BYTES_MAX = 64 * 1024 * 1024
 LINES_NAMED = 5
 """Maximum number of invalid lines that an error names. It counts the others."""
 
-_INVISIBLE = dict.fromkeys(map(ord, "\0\ufeff\u200b\u200e\u200f\u2060"))
-"""Left by copying from a web page, by joining files, or by appending UTF-16."""
-
-_ZEROED = re.compile(f"\\0{{4}}|^\\0+{NOT_DECODED}?$|[^\\n\\0]\\0{{2,}}$")
-"""More NULs than any encoding puts between two characters, or nothing else, or a last line that ends in them."""
+_INVISIBLE = dict.fromkeys(map(ord, "\ufeff\u200b\u200e\u200f\u2060"))
+"""Left by copying from a web page, or by joining files."""
 
 _COMMENT_LINE = ("#", ";", "//")
 _ENTRY = re.compile(r"(?:-\s+)?(?P<kind>jti|sub)(?:\s*[:=]\s*|\s+)(?P<rest>\S.*)", re.IGNORECASE)
@@ -34,6 +32,9 @@ _DOUBTFUL = re.compile(
 )
 """A name without quotes that is allowed, but most likely not what its author meant."""
 
+_LOST_LETTER = "\N{REPLACEMENT CHARACTER}"
+"""An editor writes it if it has opened the file in the wrong encoding."""
+
 _WHOLE_TOKEN = re.compile(r"eyJ[\w-]+\.[\w-]+\.[\w-]*")
 
 
@@ -41,8 +42,15 @@ class DoubtfulNameError(ConfigError):
     """A line is applied as written, but probably revokes nothing."""
 
 
-class LostLinesError(ConfigError):
-    """A crash has probably overwritten lines with NULs. The other lines are applied."""
+class Revocations(NamedTuple):
+    """The entries of the lines that can be understood, and the errors about the others and about doubtful ones.
+
+    `may_be_cut` is true if the last line has no line break.
+    """
+
+    entries: frozenset[tuple[str, str]]
+    errors: list[ConfigError]
+    may_be_cut: bool = False
 
 
 def public_keys(file: str | None) -> "KeySet":
@@ -60,32 +68,19 @@ def public_keys(file: str | None) -> "KeySet":
         raise ConfigError(f"expected a JSON Web Key Set in {file}: {error}", where=where) from None
 
 
-def revocations(file: str | None) -> frozenset[tuple[str, str]]:
-    """Read revocations, one a line: `jti ID` for one token, `sub NAME` for a client's tokens and certificates.
-
-    Raises `ConfigError`, but not a `DoubtfulNameError` or `LostLinesError`.
-    """
-    found, errors = read_revocations(file)
-    for error in errors:
-        if not isinstance(error, DoubtfulNameError | LostLinesError):
-            raise error
-    return found
-
-
-def read_revocations(file: str | None) -> tuple[frozenset[tuple[str, str]], list[ConfigError]]:
-    """The revocations of all lines that can be understood, and the errors about the others and doubtful ones."""
+def read_revocations(file: str | None) -> Revocations:
+    """Read revocations, one a line: `jti ID` for one token, `sub NAME` for a client's tokens and certificates."""
     if file is None:
-        return frozenset(), []
-    where = "security.authentication.revoked_file"
+        return Revocations(frozenset(), [])
     try:
-        text = _read(file, REVOKED_BYTES_MAX, where)
+        text = _read(file, REVOKED_BYTES_MAX, REVOKED_FILE)
     except ConfigError as error:
-        return frozenset(), [error]
+        return Revocations(frozenset(), [error])
     found: set[tuple[str, str]] = set()
     wrong: list[int] = []
     doubtful: list[int] = []
     for number, raw in enumerate(text.translate(_INVISIBLE).splitlines(), 1):
-        line = raw.strip().lstrip(NOT_DECODED)
+        line = raw.strip()
         if line and not line.startswith(_COMMENT_LINE):
             entries, is_doubtful = _entries(line)
             found |= entries
@@ -94,19 +89,16 @@ def read_revocations(file: str | None) -> tuple[frozenset[tuple[str, str]], list
             elif is_doubtful:
                 doubtful.append(number)
     errors: list[ConfigError] = []
-    if _ZEROED.search(text):
-        message = f"expected text in {file}, got NUL bytes, as a crash leaves them; write the file again"
-        errors.append(LostLinesError(message, where=where))
     if wrong:
         message = f"expected `jti ID` or `sub NAME` in line {_listed(wrong)} of {file}; write one a line, in UTF-8"
-        errors.append(ConfigError(message, where=where))
+        errors.append(ConfigError(message, where=REVOKED_FILE))
     if doubtful:
         message = (
             f"expected one name in line {_listed(doubtful)} of {file}, got what looks like a list, a remark or a "
             "placeholder; write one a line and remarks after ` #`, or put the name in quotes if it is right"
         )
-        errors.append(DoubtfulNameError(message, where=where))
-    return frozenset(found), errors
+        errors.append(DoubtfulNameError(message, where=REVOKED_FILE))
+    return Revocations(frozenset(found), errors, may_be_cut=text[-1:] not in ("", "\n"))
 
 
 def _listed(numbers: list[int]) -> str:
@@ -133,7 +125,7 @@ def _entries(line: str) -> tuple[set[tuple[str, str]], bool]:
     is_doubtful = not quoted and _DOUBTFUL.search(names[-1]) is not None
     if kind == "jti" and not quoted:  # an id hardly has a `#`
         names.append(rest.partition("#")[0].strip())
-    if NOT_DECODED in names[0] or _WHOLE_TOKEN.fullmatch(names[0]):
+    if _LOST_LETTER in names[0] or _WHOLE_TOKEN.fullmatch(names[0]):
         return set(), False
     composed = [unicodedata.normalize(form, name) for name in names for form in ("NFC", "NFD")]
     return {(kind, name) for name in (*names, *composed) if name}, is_doubtful

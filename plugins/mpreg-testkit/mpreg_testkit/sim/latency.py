@@ -56,8 +56,6 @@ def read_latency(path: Path, name: str | None = None) -> LatencyMatrix:
     """The matrix in a file; `name` chooses one of several. Raises `InvalidInputError`, which names the place."""
     try:
         text = read_text_file(path, FILE_BYTES_MAX)
-        if "\0" in text:
-            raise ValueError("expected CSV or JSON text, got a binary file: export the sheet as CSV in UTF-8")
         if path.suffix.lower() == ".json" or text.lstrip().startswith(("{", "[")):
             return _from_json(text, name)
         if name is not None:

@@ -5,7 +5,7 @@ import io
 import zlib
 from pathlib import Path
 
-from mpreg_core.text_files import decode_text, read_file_bytes
+from mpreg_core.text_files import NotTextError, decode_text, read_file_bytes
 
 MIB = 1024 * 1024
 
@@ -21,10 +21,10 @@ def text_of(path: Path) -> str:
     if raw.startswith(_GZIP):
         raw = _unpacked(raw)
     _check_lines(raw)
-    if "\0" in (text := decode_text(raw)):
-        advice = "unpack it, or export the sheet as CSV"
-        raise ValueError(f"expected CSV or JSON Lines, plain or with gzip, got a binary file: {advice}")
-    return text
+    try:
+        return decode_text(raw)
+    except NotTextError as error:
+        raise ValueError(f"{error.strerror}. A trace is CSV or JSON Lines, plain or with gzip") from None
 
 
 def _unpacked(packed: bytes) -> bytes:
@@ -44,7 +44,7 @@ def _check_lines(raw: bytes) -> None:
     while (end := start + LINE_BYTES_MAX + 1) <= len(raw):
         last = max(raw.rfind(b"\n", start, end), raw.rfind(b"\r", start, end))
         if last < 0:
-            line = decode_text(raw[: start + 4]).count("\n") + 1  # a line end has up to four bytes
+            line = max(raw.count(b"\n", 0, start), raw.count(b"\r", 0, start)) + 1
             advice = "put each request on a line of its own, and leave out long texts"
             raise ValueError(f"line {line}: expected at most {LINE_BYTES_MAX // MIB} MiB in a line, got more: {advice}")
         start = last + 1

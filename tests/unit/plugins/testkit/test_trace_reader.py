@@ -26,7 +26,7 @@ def read(tmp_path):
     [
         ("\ufeffarrival,cost\r\n1,0.5\r\n3,1200\r\n,\r\n\r\n", {}),
         ("arrival\tcost\n3\t1200\n1\t0,5".encode("utf-16"), {}),
-        ("sep=;\narrival;Durée\n1;0,5\n3;1.200".encode("cp1252"), {"cost": "durée"}),
+        ("sep=;\narrival;Durée\n1;0,5\n3;1.200".encode("utf-8-sig"), {"cost": "durée"}),
         ('Requests, May\n\n,Arrival , Cost\n,"1",.5\n# a comment\n,3,"1,200"', {}),
         ("arrival,cost\n1,500ms\narrival,cost\n3,20m", {}),
         ("id,arrival,cost\n#1,1,0.5\n#2,3,1.2E3", {}),
@@ -207,6 +207,7 @@ def test_a_row_without_a_time_is_left_out_with_a_warning(tmp_path, text):
         ("arrival,cost\n1,-", "line 2, column cost: expected a row with an arrival and a cost"),
         (f"arrival,cost\n10:00{' ' * 100_000}x,1", "line 2, column arrival: expected a timestamp"),
         (gzip.compress(LINES.encode())[:-9], "expected a whole gzip file"),
+        ("arrival;cost;tag\n0;1;Zürich".encode("cp1252"), "line 2: expected UTF-8 text, got another encoding"),
         (gzip.compress(b"PK\3\4\0\0\0\0\1"), "got a binary file"),
     ],
     ids=lambda it: "" if isinstance(it, bytes) else it[-30:],

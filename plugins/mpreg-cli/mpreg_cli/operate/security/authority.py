@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from mpreg_core import ConfigError
 from mpreg_core.durable_files import OWNER_ONLY, creating, replacing
-from mpreg_core.text_files import decode_text
+from mpreg_core.text_files import NotTextError, decode_text
 from mpreg_node.security.authority import Authority, has_signed, key_pem, renewed
 
 PEM_BYTES_MAX = 1024 * 1024
@@ -25,12 +25,15 @@ Record: TypeAlias = Callable[[x509.Certificate], None]
 
 
 def read_pem(file: Path) -> bytes:
-    """Return a file with certificates or a key, as UTF-8. Raises `OSError`, and `ConfigError` if it is too large."""
+    """Return a file with certificates or a key, as UTF-8. Raises `OSError` and `ConfigError`."""
     with file.open("rb") as opened:
         raw = opened.read(PEM_BYTES_MAX + 1)
     if len(raw) > PEM_BYTES_MAX:
         raise ConfigError(f"expected a PEM file of at most {PEM_BYTES_MAX} bytes, got more", where=str(file))
-    return decode_text(raw).encode()
+    try:
+        return decode_text(raw).encode()
+    except NotTextError as error:
+        raise ConfigError(str(error), where=str(file)) from None
 
 
 def renew(

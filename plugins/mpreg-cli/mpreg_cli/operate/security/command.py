@@ -167,11 +167,12 @@ def enable_renewal(
 def _read_issuer(directory: Path) -> str:
     """If the root's certificate changes, so does the copy that `mpreg init` gave the operator."""
     from mpreg_cli.operate.init.operator import OPERATOR
+    from mpreg_cli.operate.security.authority import read_pem
     from mpreg_cli.operate.security.issuance import ensure_issuer
     from mpreg_core import ConfigError
 
     try:
-        return ensure_issuer(directory, directory.resolve().parent / OPERATOR / CA_CERT).read_text(errors="replace")
+        return read_pem(ensure_issuer(directory, directory.resolve().parent / OPERATOR / CA_CERT)).decode()
     except ConfigError as error:
         fail(str(error))
     except OSError as error:
