@@ -169,7 +169,7 @@ variables.
 | duration | `30`, `500ms`, `1m30s`, `2h`, `7d`. A plain number has the unit in the column `type`. |
 | size | `65536`, `64KiB`, `256MiB`, `256Mi`, `1GB` (10^9 bytes). `256M` is refused as ambiguous. |
 | text | A number keeps its spelling: `rack: 12`, `version: 1.10`. Quote `yes`, `no`, `on` and `off`, except in tags. |
-| path | `~` and `$NAME` are expanded in `*_file` and `*_dir`. If the literal path exists, it is used, with a warning. |
+| path | `~` and `$NAME` are expanded in `*_file` and `*_dir`. If the literal path exists, the node does not start. |
 | variable | `${NAME}`, `${NAME:-default}`, `${A:-${B}}`, `${NAME:?message}`. An unset one needs a default. |
 | file beside the configuration | `${MPREG_CONFIG_DIR}/node.pem`. A relative path begins at the working directory. |
 

@@ -24,7 +24,6 @@ from mpreg_node.config.problems import ConfigProblems, Problem, problem_at
 from mpreg_node.features.probes.health import judge
 from mpreg_node.kernel.bindings import Chosen
 from mpreg_node.observe import otel_variables
-from mpreg_node.plugins.discovery import deprecated_names
 from mpreg_node.plugins.registry import Plugins
 from mpreg_node.plugins.resolve import Resolved, resolve, resolve_sockets
 from mpreg_node.runtime import clock
@@ -146,7 +145,6 @@ def plan_of(
         warnings=(
             *config.warnings,
             *resolved.warnings,
-            *deprecated_names(config),
             *no_issuer,
             *(otel_variables.warnings() if is_traced(config) else ()),
             *([problem_at(("security", "cert_file"), late[1], config.origins)] if late else ()),

@@ -190,23 +190,33 @@ def test_a_secret_keeps_every_character(read, secret):
 @pytest.mark.parametrize(
     "written", ["~", "~/mpreg", "$HOME", "$HOME/data", "$UNSET/data", "data\r", " data ", '"data"']
 )
-def test_a_data_directory_that_a_release_made_under_the_literal_name_stays_in_use(read, tmp_path, written):
+def test_a_data_directory_under_the_literal_name_prevents_a_start(read, tmp_path, written):
     (tmp_path / written).mkdir(parents=True)
-    config, problems = read("", MPREG_DATA_DIR=written)
-    assert (config.node.data_dir, problems) == (written, [])
-    assert "move it to" in config.warnings[0].message
+    (problem,) = read("", MPREG_DATA_DIR=written)[1]
+    assert re.search(f"{re.escape(repr(str(tmp_path / written)))} exists .*; move it to ", problem.message)
 
 
 @pytest.mark.parametrize(
-    ("written", "made"),
-    [("${A:-${ZONE}}/d", "${ZONE}/d"), ("${A:-${B}}", "${B}"), ("${ZONE:-${B}}/d", "z}/d"), ("'d '", "d ")],
+    ("written", "made", "target"),
+    [
+        ("${A:-${ZONE}}/d", "${ZONE}/d", "'z/d'"),
+        ("${A:-${B}}", "${B}", "a path without $"),
+        ("${ZONE:-${B}}/d", "z}/d", "'z/d'"),
+    ],
 )
-def test_a_data_directory_that_a_release_made_from_a_file_stays_in_use(read, tmp_path, written, made):
+def test_a_data_directory_with_a_nested_variable_in_its_name_prevents_a_start(read, tmp_path, written, made, target):
     (tmp_path / made).mkdir(parents=True)
-    config, problems = read(f"node:\n  data_dir: {written}", ZONE="z")
+    (problem,) = read(f"node:\n  data_dir: {written}", ZONE="z")[1]
+    assert (made in problem.message, f"move it to {target}" in problem.message) == (True, True)
+
+
+@pytest.mark.parametrize(("written", "made"), [("'d '", "d "), ("d/$X1", "d/$X1")])
+def test_a_doubtful_data_directory_that_the_node_has_made_stays_in_use(read, tmp_path, written, made):
+    (tmp_path / made).mkdir(parents=True)
+    config, problems = read(f"node:\n  data_dir: {written}")
     assert (config.node.data_dir, problems) == (made, [])
     (warning,) = config.warnings
-    assert re.search(r"; (move|rename) it", warning.message), "a change of the key alone would start an empty node"
+    assert "; rename it" in warning.message, "a change of the key alone would start an empty node"
 
 
 @pytest.mark.parametrize(
@@ -224,7 +234,7 @@ def test_a_data_directory_that_a_release_made_from_a_file_stays_in_use(read, tmp
     ],
     ids=ascii,
 )
-def test_a_doubtful_value_keeps_its_earlier_meaning_with_a_warning(read, key, written, value, cause):
+def test_a_doubtful_value_is_used_as_written_with_a_warning(read, key, written, value, cause):
     config, problems = read("\n".join(f"{' ' * at}{name}:" for at, name in enumerate(key.split("."))) + f" {written}")
     assert (value_of(key, config), problems) == (value, [])
     (warning,) = config.warnings

@@ -198,11 +198,6 @@ def test_a_key_of_an_unknown_kind_does_not_void_a_file(issuer, tmp_path):
     assert tokens.identify(issuer.token(RSA, {"alg": "RS256"}, role="viewer"), int(time.time() * 1000))
 
 
-def test_a_token_that_a_release_signed_with_a_carriage_return_in_the_secret_stays_valid():
-    token = Tokens("mpreg", secret=f"{SECRET}\r").issue("ann", "viewer", 1000, 60)
-    assert Tokens("mpreg", secret=SECRET).identify(token, 1_000_000).subject == "ann"
-
-
 def configured(**authentication):
     ports = {f"{plane}_port": 0 for plane in ("listen", "gossip", "membership", "consensus", "routing")}
     roles = {"roles_claim": "realm_access.roles", "operator_roles": ["ops"], "listed_roles_only": True}

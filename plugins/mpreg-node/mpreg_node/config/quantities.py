@@ -99,7 +99,7 @@ def parse_quantity(text: str, unit: str | None) -> int | float | None:
 
 
 def with_plain_numbers(types_of: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return options with each duration or size as its plain number, which nodes of every release understand."""
+    """Return options with each duration or size as its plain number."""
     units = {name: unit_of(name, types_of.get(name)) for name, value in options.items() if isinstance(value, str)}
     numbers = {name: parse_quantity(options[name], unit) for name, unit in units.items() if unit is not None}
     return {**options, **{name: number for name, number in numbers.items() if number is not None}}

@@ -5,14 +5,16 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from mpreg_node.compat.configuration import expand_flat
 from mpreg_node.config.decode import Text
 from mpreg_node.config.problems import ROLES_PATH, Origins, Path, Problem, problem_at
-from mpreg_node.config.shell_forms import is_path_key, literal_path_is_used
+from mpreg_node.config.shell_forms import is_path_key, literal_path_exists
 
 _OPENING = re.compile(r"\$\{(?P<name>[A-Za-z_][A-Za-z0-9_]*)(?P<operator>:?[-?]|(?=\}))")
 _OPENING_OR_END = re.compile(rf"{_OPENING.pattern}|\}}")
 _NESTING_MAX = 16
+
+_UNNESTED = re.compile(r"\$\{(?P<name>[A-Za-z_][A-Za-z0-9_]*)(?::-(?P<default>[^}]*))?\}")
+"""A reference that ends at its first brace."""
 
 
 class _Expansion(NamedTuple):
@@ -40,8 +42,8 @@ def substitute(
             return [walk(item, (*path, index)) for index, item in enumerate(value)]
         if isinstance(value, str) and "${" in value:
             found = _expand_grant(value, env) if path[:3] == ROLES_PATH else _expand(value, env, 0)
-            if is_path_key(path):
-                found = _existing_path(value, env, found) or found
+            if is_path_key(path) and (literal := _unnested(value, env)) != found.text and os.path.lexists(literal):
+                found = found._replace(errors=(literal_path_exists(literal, None if found.errors else found.text),))
             problems.extend(problem_at(path, message, origins) for message in found.errors)
             warnings.extend(problem_at(path, message, origins) for message in found.warnings)
             return Text(found.text)
@@ -58,12 +60,11 @@ def _expand_grant(written: str, env: Mapping[str, str]) -> _Expansion:
     return found
 
 
-def _existing_path(written: str, env: Mapping[str, str], found: _Expansion) -> _Expansion | None:
-    """Return the path that release 0.1.0 made of nested variables, if it exists: it may hold a node's data."""
-    flat = expand_flat(written, env)
-    if flat is None or flat == found.text or not os.path.lexists(flat):
-        return None
-    return _Expansion(flat, (), (literal_path_is_used(flat, "a path without $" if found.errors else repr(found.text)),))
+def _unnested(written: str, env: Mapping[str, str]) -> str:
+    """Return a path with the variables inside its defaults taken literally, or nothing if it needs an unset one."""
+    if any(each["default"] is None and each["name"] not in env for each in _UNNESTED.finditer(written)):
+        return ""
+    return _UNNESTED.sub(lambda each: env.get(each["name"]) or each["default"] or "", written)
 
 
 def _expand(text: str, env: Mapping[str, str], depth: int) -> _Expansion:

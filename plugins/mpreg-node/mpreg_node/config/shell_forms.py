@@ -3,8 +3,8 @@
 A path gets `~` and `$NAME` expanded. No other value does, because a secret may have any characters. A variable loses
 the carriage return of a file with Windows line ends, and the quotes that `docker run --env-file` passes on.
 
-Earlier releases took all of these literally. Their reading stays wherever a node may depend on it: for a path that
-exists, and for a text that other nodes must have too, such as a secret.
+A path that also exists under its literal name is refused: a node may have its data there, and must not start empty.
+A text that other nodes must have too, such as a secret, keeps its quotes and spaces.
 """
 
 import os
@@ -25,6 +25,7 @@ _FREE_SECTIONS = ("plugins", "tiers", *SECTION_OF.values())
 _SHARED_TEXTS = ("secret_key", "previous_secret_keys", "issuer", "audience")
 """Keys that all nodes must agree on, or they refuse each other's tokens."""
 
+_RENAME_FIRST = "rename it before you change the key"
 _STRAY_SPACE = re.compile(f"^{NO_BREAK_SPACE}|{NO_BREAK_SPACE}(?:$|#)")
 
 
@@ -101,7 +102,7 @@ class ShellForms:
         unset: list[str] = []
         if isinstance(written, Text) and " # " in written and not os.path.lexists(written):
             message = "expected a path, got one with a comment: an environment file has comments on lines of their own"
-            self.problems.append(problem_at(path, message, self._origins))
+            self._refuse(path, message)
 
         def replace(variable: re.Match[str]) -> str:
             name = variable["name"]
@@ -114,7 +115,7 @@ class ShellForms:
             text = _unquoted(text)
         elif text != _unquoted(text) or _STRAY_SPACE.search(text):
             cause = "a no-break space (U+00A0)" if NO_BREAK_SPACE in text else "a space or a quote"
-            remedy = "rename it before you change the key" if os.path.lexists(written) else "remove it"
+            remedy = _RENAME_FIRST if os.path.lexists(written) else "remove it"
             self._warn(path, f"{cause} in {text!r} counts as part of the path; {remedy}")
         text = _VARIABLE.sub(replace, text)
         first, slash, rest = text.partition("/")
@@ -122,27 +123,32 @@ class ShellForms:
             text = self._env["HOME"].rstrip("/") + slash + rest or "/"
         elif first.startswith("~"):
             text = os.path.expanduser(text)
-        if text == written and not unset:
-            return written
-        if os.path.lexists(written):  # an earlier release took it literally, and may have stored data there
-            self._warn(path, literal_path_is_used(written, "a path without $" if unset else repr(text)))
+        # Such a path would be relative to the working directory. A plugin may have variables of its own.
+        needed = [name for name in unset if text.startswith(f"${name}") and path[0] not in _FREE_SECTIONS]
+        if (text != written or needed) and os.path.lexists(written):
+            self._refuse(path, literal_path_exists(written, None if needed else text))
             return written
         for name in unset:
             message = f"environment variable {name} is not set"
-            # The path would be relative to the working directory. A plugin may have variables of its own.
-            if text.startswith(f"${name}") and path[0] not in _FREE_SECTIONS:
-                self.problems.append(problem_at(path, f"{message}; set it, or write the path in full", self._origins))
+            if name in needed:
+                self._refuse(path, f"{message}; set it, or write the path in full")
             else:
-                self._warn(path, f"{message}, so ${name} stays in the path; set it, or write the path in full")
+                remedy = _RENAME_FIRST if os.path.lexists(text) else "set it, or write the path in full"
+                self._warn(path, f"{message}, so ${name} stays in the path; {remedy}")
         return text
+
+    def _refuse(self, path: Path, message: str) -> None:
+        self.problems.append(problem_at(path, message, self._origins))
 
     def _warn(self, path: Path, message: str) -> None:
         self.warnings.append(problem_at(path, message, self._origins))
 
 
-def literal_path_is_used(written: str, target: str) -> str:
-    """Return the warning about a path that exists as an earlier release has read it."""
-    return f"{written!r} exists under that very name, and is used; move it to {target}"
+def literal_path_exists(literal: str, meant: str | None) -> str:
+    """Return the error about a path that exists under its literal name. `meant` is None if a variable is unset."""
+    target = "a path without $, and write that here" if meant is None else repr(meant)
+    found = f"{os.path.abspath(literal)!r} exists under that very name, and may hold this node's data"
+    return f"{found}, but the key does not mean it; move it to {target}, or rename it if you do not need it"
 
 
 def _unquoted(text: str) -> str:

@@ -38,9 +38,7 @@ from mpreg_core.errors import (
     place_of,
 )
 from mpreg_core.hookspecs import ENTRY_POINT_GROUP, PROJECT
-from mpreg_node.compat.configuration import MERGED_DISTRIBUTIONS, merge_notice, merged_into
 from mpreg_node.config.model import NodeConfig
-from mpreg_node.config.problems import Problem, problem_at
 from mpreg_node.config.requirements import Required, normalised, parse_requirement
 from mpreg_node.features.spec import FeatureSpec
 from mpreg_node.plugins import hookspecs as node_hookspecs
@@ -50,8 +48,6 @@ from mpreg_node.plugins.shape import Provided, check_shape
 
 IN_PROCESS = "in this process"
 """The distribution that errors name for a plugin handed over by the program itself."""
-
-NODE = "mpreg-node"
 
 _GROUP = re.compile(r"mpreg\.v\d+")
 _PROVIDES: dict[str, type[Provided]] = {
@@ -120,17 +116,6 @@ def plugins_for(config: NodeConfig) -> tuple[Plugins, list[PluginError]]:
     return load_plugins(block=config.plugins.block, require=config.plugins.require, missing=missing), missing
 
 
-def deprecated_names(config: NodeConfig) -> list[Problem]:
-    """Return a warning for each merged distribution in `plugins`. Python hides a `DeprecationWarning` by default."""
-    names = [("block", normalised(name.strip())) for name in config.plugins.block]
-    names += [("require", parse_requirement(text).name) for text in config.plugins.require]
-    return [
-        problem_at(("plugins", key), merge_notice(name), config.origins)
-        for key, name in names
-        if name in MERGED_DISTRIBUTIONS
-    ]
-
-
 def find_plugins(entry_points: Iterable[metadata.EntryPoint] | None = None) -> list[Found]:
     """The plugins that the installed distributions name, of any contract version; nothing is imported."""
     if entry_points is None:
@@ -150,9 +135,6 @@ def why_skipped(found: Found, block: Sequence[str] = (), env: Mapping[str, str] 
     if found.group != ENTRY_POINT_GROUP:
         return f"built for {found.group}, this core supports {ENTRY_POINT_GROUP}"
     blocked = {normalised(name.strip()) for name in (*block, *env.get("MPREG_PLUGINS_BLOCK", "").split(","))}
-    if normalised(found.distribution) in MERGED_DISTRIBUTIONS:
-        return f"{NODE} has taken its place; uninstall {found.distribution}"
-    blocked |= {merged_into(name) for name in sorted(blocked) if MERGED_DISTRIBUTIONS.get(name) == found.name}
     if env.get("MPREG_PLUGINS") == "none" or blocked & {normalised(found.name), normalised(found.distribution)}:
         return "blocked"
     return None
@@ -181,8 +163,6 @@ def _load_into(found: Found, loaded: list[Loaded], failures: list[Failure], requ
 
 def _matches(required: Required, found: Found) -> bool:
     """True if a requirement is about this plugin."""
-    if required.name in MERGED_DISTRIBUTIONS:
-        return (normalised(found.distribution), found.name) == (NODE, MERGED_DISTRIBUTIONS[required.name])
     return normalised(found.distribution) == required.name
 
 
@@ -254,8 +234,6 @@ def _require(required: Required, plugins: Plugins) -> None:
     text = required.text
     everything: tuple[Loaded | Failure | Skipped, ...] = (*plugins.loaded, *plugins.failures, *plugins.skipped)
     named = [plugin for plugin in everything if _matches(required, plugin.found)]
-    if required.name in MERGED_DISTRIBUTIONS:
-        merged_into(required.name)
     if not named:
         raise PluginError(f"plugins.require: expected {text} to be installed, found no such plugin")
     for plugin in named:

@@ -271,7 +271,7 @@ def _parse(item: str, plugins: Plugins) -> tuple[tuple[PoolTier | None, Family],
 
 def _family_of(name: str, plugins: Plugins) -> Family:
     families = [family for family, its_name in plugins.strategies if its_name == name]
-    if name == DEFAULT_STRATEGIES["balancer"]:  # it is always there, and an older plugin of this name keeps the name
+    if name == DEFAULT_STRATEGIES["balancer"]:  # it is always in use, so a plugin of another family is meant
         families = [family for family in families if family != "balancer"] or ["balancer"]
     if len(families) == 1:
         return families[0]

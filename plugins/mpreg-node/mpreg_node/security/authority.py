@@ -56,7 +56,7 @@ def create_authority(
 def create_intermediate(root: Authority, now: datetime) -> Authority:
     """Return a CA that signs no further CA, and lasts as long as its root.
 
-    It has the root's name, because the roots of releases up to 0.3 allow no CA below them. Such a self-issued
+    It has the root's name, because a root may have a path length of 0, which allows no CA below it. A self-issued
     certificate does not count for that limit (RFC 5280, 4.2.1.9).
     """
     key = ec.generate_private_key(ec.SECP256R1())

@@ -53,7 +53,7 @@ def is_below(issuer: Issuer, root: bytes) -> bool:
 def renews(issuer: Issuer, chain: Sequence[bytes]) -> bool:
     """True if the issuer renews the first certificate of a verified chain in DER: mpreg made it, under the same root.
 
-    Releases up to 0.3 wrote no lineage. Their certificates have no subject, and are older than any issuer.
+    Such a certificate has its lineage as its subject. Or it has no subject, and the root signed it before the issuer.
     """
     certificate = x509.load_der_x509_certificate(chain[0])
     if certificate.subject:

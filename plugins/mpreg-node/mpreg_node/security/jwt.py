@@ -85,10 +85,7 @@ class Tokens:
         self._issuer = issuer
         self._secret = OctKey.import_key(secret.encode()) if secret else None
         accepted = [each for each in (secret, *previous_secrets) if each]
-        # Earlier releases kept the carriage return of an environment file in the secret. Their tokens stay valid.
-        self._secrets = [
-            (secret_id(each), OctKey.import_key(f"{each}{end}".encode())) for end in ("", "\r") for each in accepted
-        ]
+        self._secrets = [(secret_id(each), OctKey.import_key(each.encode())) for each in accepted]
         self._secret_ids = frozenset(("", *map(secret_id, accepted)))
         algorithms = [WITH_SECRET] * bool(accepted) + [*ALGORITHMS] * bool(keys_file or provider)
         self._registry = JWSRegistry(algorithms=algorithms, strict_check_header=False)  # RFC 7515, 4: but for `crit`
