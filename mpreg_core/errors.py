@@ -349,7 +349,7 @@ class WrongFederationError(RequestError):
 
 
 class WrongVersionError(RequestError):
-    """A hub or a program runs a release that is too old for this call. Update it."""
+    """A hub, a program or a plugin is too old for this call. Upgrade it."""
 
     code = "wire"
     retryable = False

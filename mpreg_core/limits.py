@@ -12,8 +12,10 @@ from mpreg_core.units import MIB, NS_PER_S
 
 # --- bounds that clients and nodes share ---
 
-WIRE_VERSION = 1
-"""Finding `limit_exceeded`, if a message loses its headers at a peer whose frames have none."""
+WIRE_VERSION = 1  # of the envelope of frames
+"""Refused: a node or a client with another one cannot connect."""
+PROTOCOL_VERSION = 10  # of the messages between nodes, and between them and their clients; 0.5.0 has this one
+"""Refused: a node or a client with a lower one cannot connect."""
 
 # frames
 FRAME_BYTES_MAX = 1024 * 1024  # one frame on a stream, envelope included
@@ -132,7 +134,7 @@ SUBSCRIPTIONS_MAX = 100_000  # at one node
 INTEREST_PATTERNS_MAX = 64  # that a node's record names
 """Harmless: more go into a filter, which lets some messages pass that nobody wants."""
 INTEREST_GROUPS_MAX = 256  # queue groups in a node's record
-"""Finding `queue_groups_truncated`, in a pool with an older node. Other nodes get tables, which have all groups."""
+"""Harmless: a leaf whose record is full sends its table, which has all groups."""
 BINDINGS_MAX = 1_024  # of all queues of one pool
 """Refused: `OverloadedError` at `bind`."""
 RECEIVER_ANSWERS_MAX = 1_024  # topics whose receivers a leaf remembers
@@ -195,12 +197,6 @@ HUBS_REMEMBERED_MAX = 64  # failover hubs that a node remembers, also across res
 """Harmless: the best are kept, and those name others."""
 SUMMARY_NODES_BYTES_MAX = 130_000  # of the node ids in one hub's summary: 2,000 of the longest, 6,000 usual ones
 """Finding `unlisted_nodes`."""
-SUMMARY_IDS_MAX = 2_000  # instance ids in a summary for nodes of an older release
-"""Harmless: newer nodes have all ids, and older ones had this bound themselves."""
-SUMMARY_SERVICES_MAX = 4_096  # in a summary for nodes of an older release
-"""Harmless: a Bloom filter has the other names, and newer nodes have all rows."""
-SUMMARY_REGIONS_MAX = 8  # of one service in such a summary; a hub has instances of other regions only after failovers
-"""Harmless: the request still goes to the hub, which knows all regions."""
 
 # services
 SERVICES_PER_NODE_MAX = 10_000  # of a node's own handlers and all its clients

@@ -59,7 +59,7 @@ class Traffic(Struct, frozen=True, omit_defaults=True):
     """The requests of the last 30 to 60 seconds. `rate` and `error_rate` are per second.
 
     `latencies` is their histogram, as pairs of a bucket and a count. Bucket `b` begins at `2 ** (b / 4)` microseconds.
-    `concurrency` is None at a node of 0.2.0. Only a service has `overload`, and only if an instance was full.
+    Only a service has `overload`, and only if an instance was full.
     """
 
     rate: float

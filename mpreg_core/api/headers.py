@@ -14,7 +14,7 @@ HeaderBlock: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=HEADER_BYTES_M
 """Headers on the wire: a JSON object, or no bytes at all. Hops pass it on without reading it."""
 
 TRACE_HEADERS = frozenset(("traceparent", "tracestate", "baggage"))
-"""The headers of W3C Trace Context and Baggage. They are best effort: no call fails because a peer lacks them."""
+"""The headers of W3C Trace Context and Baggage. They are best effort: no call fails because a plugin drops them."""
 
 HTTP_PREFIX = "x-mpreg-header-"
 """Precedes the name of a header in HTTP, so that no caller can set `authorization`, `host` or `x-mpreg-subject`."""
@@ -115,7 +115,7 @@ def decode_headers(block: bytes | None) -> Headers:
 
 
 def needs_support(block: bytes | None) -> bool:
-    """Return True if a call must fail at a peer that does not know headers: it has more than `TRACE_HEADERS`."""
+    """Return True if a call must fail at a plugin that cannot deliver headers: it has more than `TRACE_HEADERS`."""
     try:
         return not TRACE_HEADERS.issuperset(decode_headers(block))
     except InvalidInputError:

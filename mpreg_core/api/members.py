@@ -33,8 +33,7 @@ class MemberSeen(Struct, frozen=True, omit_defaults=True):
 class PoolSeen(Struct, frozen=True):
     """A pool anywhere in the federation, as the node `seen_by` saw it `at` a wall-clock time.
 
-    `unlisted` is how many more members it has than are named here. `strategies` has the one in use for each family,
-    and is empty if `seen_by` runs 0.3.0 or older.
+    `unlisted` is how many more members it has than are named here. `strategies` has the one in use for each family.
     """
 
     id: Name

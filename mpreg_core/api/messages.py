@@ -64,8 +64,8 @@ class Request(Struct, frozen=True, dict=True):
     - `client`: the name of the calling client; empty for HTTP and embedded callers. Clients choose their names, so use
       it for logs and never for authorization.
     - `trace`: the caller's W3C `traceparent`; empty if the caller does not trace.
-    - `identity`: the caller, as the first node verified it. None if nobody was authenticated, if a node's own program
-      calls, or if a node of release 0.2 or older passed the request on.
+    - `identity`: the caller, as the first node verified it. None if nobody was authenticated, or if a node's own
+      program calls.
     - `headers`: those of the caller, read-only. A lookup ignores case. Nobody has verified them.
     - `priority`: that of the caller. The handler's own requests inherit it.
     """

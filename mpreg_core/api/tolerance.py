@@ -28,7 +28,7 @@ class ToleranceView(Struct, frozen=True):
     - `tolerated`: how many nodes, zones or regions may fail at once, whichever they are, while the global pool keeps
       its quorum. It is empty if an external system decides for that pool, or if its voters are unknown here.
     - `losses`: each single loss that has a cost, the worst first, or the one that was asked for.
-    - `unchecked`: the hubs that did not respond, or are of an older release. Their pools and instances are left out.
+    - `unchecked`: the hubs that did not respond. Their pools and instances are left out.
     """
 
     tolerated: dict[FailureDomain, int]

@@ -18,7 +18,8 @@ CLIENT_CHANNEL = 2
 class Envelope(Struct, frozen=True, array_like=True, gc=False):
     """`version` is the frame format's (`limits.WIRE_VERSION`); `body` the still encoded message.
 
-    Only the frames of a voter's consensus engine have a `position`: that of the sender's journal.
+    Only the frames of a voter's consensus engine have a `position`: that of the sender's journal. Only the first
+    frame of a client has an `offer` (`records.py`).
     """
 
     version: int
@@ -26,6 +27,7 @@ class Envelope(Struct, frozen=True, array_like=True, gc=False):
     source: str
     body: Raw
     position: int = 0
+    offer: bytes = b""
 
 
 _encoder = msgspec.msgpack.Encoder()

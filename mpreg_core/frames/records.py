@@ -1,11 +1,13 @@
 """The wire format of a multiplexed connection. `docs/decisions/0027-multiplexing.md` says why it is so.
 
-The dialer appends an offer to the envelope of its first frame, where an older peer ignores it. A newer peer accepts
-with a token. From then on, both may send records between their frames. A further connection begins with a join.
+The dialer appends an offer to the envelope of its first frame, where a transport that cannot multiplex ignores it.
+Any other accepts with a token. From then on, both may send records between their frames. A further connection begins
+with a join.
 """
 
 from struct import Struct
 
+from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.frames.framing import HEADER, RECORD_FLAG
 from mpreg_core.limits import FRAME_BYTES_MAX, WIRE_VERSION
 
@@ -41,8 +43,10 @@ def with_offer(frame: bytes) -> bytes:
 
 
 def without_offer(frame: bytes) -> bytes | None:
-    """Undo `with_offer`. Return None if the frame has no offer."""
+    """Undo `with_offer`. Return None if the frame has no offer. A client's frame keeps it, for the hub's handshake."""
     if frame.startswith(_LONGER_ENVELOPE) and frame.endswith(_OFFER):
+        if frame[len(_LONGER_ENVELOPE)] == CLIENT_CHANNEL:
+            return frame
         return _ENVELOPE + frame[len(_ENVELOPE) : -len(_OFFER)]
     return None
 

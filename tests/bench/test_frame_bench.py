@@ -7,6 +7,7 @@ import pytest
 from mpreg_client.wire.frames import TO_CLIENT, ClientHello, ClientRequest, Handled, Offer
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
+from mpreg_core.limits import PROTOCOL_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.actions import Transmit
@@ -87,7 +88,7 @@ def test_a_request_between_clients_costs_under_5x_its_goal(figure, default_parts
         return [action.frame for action in sent if isinstance(action, Transmit) and action.to == (serving,)]
 
     for client in (asking, serving):
-        says(client, ClientHello("bench", 1))
+        says(client, ClientHello("bench", 1, protocol=PROTOCOL_VERSION))
     says(serving, Offer(1, "bench"))
     costs = []
     for _ in range(ROUNDS):

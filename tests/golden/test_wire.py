@@ -31,7 +31,7 @@ def test_bytes_of_the_last_release_decode_to_what_they_were(name):
 
 
 def prefix_of(now, before):
-    """The part of a value that an older release knew."""
+    """The part of a value that the last release knew."""
     if isinstance(before, list) and isinstance(now, list):
         return [prefix_of(new, old) for new, old in zip(now, before, strict=False)]
     if isinstance(before, dict) and isinstance(now, dict):

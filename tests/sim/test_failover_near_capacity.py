@@ -103,7 +103,7 @@ def test_orphans_fill_free_places_before_they_exceed_a_limit(fleet):
 
 
 def test_children_that_do_not_spread_themselves_find_room_all_the_same(fleet, monkeypatch):
-    """As those of an earlier release: they all ask the same hub first."""
+    """They all ask the same hub first."""
     monkeypatch.setattr(Joiner, "_spread", lambda self, hubs: hubs)
     fed = federation(fleet, "local", (6, 4, 4), {"a": 6})
     fed.world.crash("a")

@@ -1,23 +1,20 @@
-"""Every queue group gets its messages, however many there are: from hubs, from leaves, and beside older nodes."""
+"""Every queue group gets its messages, however many there are: from hubs and from leaves."""
 
 from collections import Counter
 from dataclasses import replace
 
 import pytest
-from msgspec import structs
 
 from mpreg_core.api.node import HealthReport
 from mpreg_core.contracts.events import Published
 from mpreg_core.errors import NoReceiversError, OverloadedError
-from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
-from mpreg_node.features.messages import propagation, queries, subscribers, unclaimed
+from mpreg_core.limits import INTEREST_GROUPS_MAX
+from mpreg_node.features.messages import queries, subscribers, unclaimed
 from mpreg_node.features.messages import spool as kept
 from mpreg_node.features.messages import store_and_forward as custody
 from mpreg_node.features.messages.unclaimed import Taken
-from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.shared import tables
 from mpreg_node.kernel.events import Examined
-from mpreg_node.kernel.state import CORE_PROTOCOL
 from mpreg_node.wire.channels import CONTROL_CHANNEL, TABLE_CHANNEL
 from mpreg_testkit.sim.world import address_of
 
@@ -380,78 +377,3 @@ def test_groups_are_reached_while_a_standby_waits_leads_and_has_stepped_down(fed
 
 
 # beside nodes without tables
-
-
-@pytest.fixture
-def mixed(fleet, monkeypatch):
-    """A federation in which the nodes in `old` neither say that they have tables, nor see that others have."""
-    old, running, has_tables = {"l-eu-1", "c-eu-1-1", "c-eu-1-2", B}, [], tables.has_tables
-
-    class Core(NodeCore):
-        def __init__(self, settings, parts_of):
-            super().__init__(settings, parts_of)
-            self.is_old, own = settings.id in old, self.state.own_record
-            if self.is_old:
-                self.state.own_record = lambda tier: structs.replace(
-                    own(tier), speaks=tuple(each for each in own(tier).speaks if each != CORE_PROTOCOL)
-                )
-
-        def step(self, now_ns):
-            running[:] = [self]
-            return super().step(now_ns)
-
-    for module in (tables, propagation):
-        monkeypatch.setattr(module, "has_tables", lambda member: not running[0].is_old and has_tables(member))
-    made = settled(fleet(make_core=Core), hubs=1, clusters=2)
-    made.old = old
-    return made
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("safely", [False, True], ids=["plain", "at least once"])
-def test_old_and_new_nodes_reach_each_other(mixed, safely):
-    for node in mixed.ids:
-        patterns = [(f"{node}.news.{number}", "") for number in range(INTEREST_PATTERNS_MAX + 1)]
-        subscribe(mixed, node, (f"{node}.jobs.*", "workers"), *patterns)
-    mixed.world.run(2)
-    for publisher in mixed.ids:
-        names = [name for node in mixed.ids for name in (f"{node}.jobs.{publisher}", f"{node}.news.7")]
-        publish(mixed, publisher, *names, safely=safely)
-    mixed.world.run(4)
-    for node in mixed.ids:
-        assert came(mixed, node) == Counter(f"{node}.jobs.{publisher}" for publisher in mixed.ids)
-        assert came(mixed, node, chosen=False)[f"{node}.news.7"] == len(mixed.ids)
-    assert fanout(mixed, "g").receivers("nobody.wants") == 0, "a filter does not stand for all topics"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("at", "pools"),
-    [
-        ("g", {"regional:eu", "local:l-us-1"}),
-        (B, {"local:l-us-1"}),
-        ("l-eu-1", {"regional:eu", "local:l-us-1"}),
-    ],
-)
-def test_doctor_names_the_pools_in_which_old_nodes_do_not_know_all_groups(mixed, at, pools):
-    """The last two groups are `at` a node. Old nodes find nothing: their own pool is named by nobody."""
-    subscribe(mixed, B if at == B else "g", *groups(INTEREST_GROUPS_MAX - 1))
-    mixed.world.run(1)
-    assert findings(mixed, "queue_groups_truncated") == set()
-    subscribe(mixed, at, *groups(2, "more"))
-    mixed.world.run(1)
-    assert findings(mixed, "queue_groups_truncated") == pools
-
-
-@pytest.mark.slow
-def test_records_end_when_the_last_old_member_is_updated(mixed):
-    subscribe(mixed, A, ("t", ""))
-    mixed.world.run(1)
-    assert records(mixed) == {A, "r-eu", "l-eu-1"}
-    for node in sorted(mixed.old, reverse=True):
-        mixed.old.remove(node)
-        mixed.world.crash(node)
-        mixed.world.start(node)
-    assert mixed.world.run_until(lambda: mixed.complete() and not records(mixed), 30) < 30
-    publish(mixed, "c-eu-1-1", "t")
-    assert mixed.world.run_until(lambda: came(mixed, A, chosen=False), 2) < 2

@@ -2,13 +2,10 @@
 
 import pytest
 from diagnosis import doctor, health_of
-from msgspec import structs
 from seeds import seeds
 
 from mpreg_core.contracts.effects import NOTHING
 from mpreg_core.frames.codec import decode_frame
-from mpreg_node.features.node_core import NodeCore
-from mpreg_node.kernel.state import CORE_PROTOCOL
 from mpreg_node.wire.channels import PROBE_CHANNEL
 from mpreg_testkit.sim.network import Closed
 
@@ -172,29 +169,6 @@ def test_short_freezes_and_some_loss_make_no_probe_fail(fleet, seed):
         fed.world.resume(node)
         fed.world.run(0.1)
         assert {name for found in all_reasons(fed).values() for name in found} <= {"membership_protocol"}
-
-
-@pytest.mark.slow
-def test_a_member_of_an_older_release_is_not_probed(fleet):
-    class Core(NodeCore):
-        def __init__(self, settings, parts_of):
-            super().__init__(settings, parts_of)
-            own = self.state.own_record
-            if settings.id == TWO:
-                self.state.own_record = lambda tier: structs.replace(
-                    own(tier), speaks=tuple(each for each in own(tier).speaks if each != CORE_PROTOCOL)
-                )
-                self.probes.on_deadline = lambda: setattr(self.probes, "due_ns", 1 << 62)
-
-    fed = settled(fleet(make_core=Core))
-    sent = frames_sent(fed)
-    for turn in range(40):
-        put(fed, ONE, turn)
-        fed.world.run(10)
-    probed = {action.to[0].host for _, action in sent if is_probe(action)}
-    assert HUB in probed
-    assert TWO not in probed
-    assert all_reasons(fed) == {}
 
 
 @pytest.mark.slow

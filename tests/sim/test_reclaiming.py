@@ -258,7 +258,7 @@ def test_many_keys_that_only_the_stores_have_are_decided_again_at_once():
 
 
 def test_tombstones_that_the_engine_holds_for_good_do_not_keep_newer_ones(monkeypatch):
-    """An earlier release did not tell the next engine which decisions were removals."""
+    """In stored data, a swapped engine may not know which of its decisions were removals."""
     monkeypatch.setattr(tombstones, "SKIPPED_MAX", 5)
     shop = Shop()
     for hub in HUBS:

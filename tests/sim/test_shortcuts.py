@@ -5,12 +5,9 @@ from dataclasses import replace
 
 import pytest
 from fleets import Fleet, with_defaults
-from msgspec import structs
 from services import Services
 
-from mpreg_core.contracts.members import Speaks
 from mpreg_node.features.requests.routing.route_queries import RouteQueries
-from mpreg_node.kernel.state import CORE_PROTOCOL
 from mpreg_testkit import World, installed_parts
 from mpreg_testkit.sim.network import Link
 
@@ -266,18 +263,6 @@ def test_any_hub_of_the_route_can_switch_shortcuts_off(planet, hub):
     change(planet, hub, shortcuts=False)
     assert paths(steady(planet, 1)) == {TREE}
     assert why(planet) == f"{hub} has network.shortcuts off"
-
-
-def test_a_hub_of_an_earlier_release_gets_no_query(planet):
-    state = planet.core("r-eu").state
-    own, older = state.own_record, Speaks(CORE_PROTOCOL.family, CORE_PROTOCOL.strategy, 2, 3)
-    state.own_record = lambda tier: structs.replace(
-        own(tier), speaks=tuple(older if each == CORE_PROTOCOL else each for each in own(tier).speaks)
-    )
-    planet.world.command("r-eu", lambda core: core.state.announce())
-    planet.place("l-eu-1")
-    assert paths(steady(planet)) == {TREE}
-    assert why(planet) == "r-eu runs an earlier release"
 
 
 def test_paths_are_bounded_and_end_when_they_are_idle(planet, monkeypatch):

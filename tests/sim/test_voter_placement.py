@@ -8,13 +8,11 @@ from itertools import combinations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec import structs
 from voting_pools import ENGINES, VotingPool
 
 from mpreg_consensus_quorum.options import votes_needed
 from mpreg_core import seconds
 from mpreg_core.toolbox import Placement
-from mpreg_node.kernel.state import CORE_PROTOCOL, NodeState
 from mpreg_testkit import Fleet, installed_parts
 
 each_engine = pytest.mark.parametrize("engine", ENGINES)
@@ -112,27 +110,6 @@ def test_a_third_region_gets_a_vote_at_once_although_no_more_voters_are_allowed(
     assert pool.settles("acd")
     pool.world.crash("a")
     assert pool.settles("bcd", 80)
-
-
-@pytest.mark.slow
-@each_engine
-def test_voters_are_placed_once_the_last_hub_is_upgraded(engine: str, monkeypatch) -> None:
-    old, own_record = {*"abcd"}, NodeState.own_record
-
-    def record(state, tier):
-        me = own_record(state, tier)
-        speaks = tuple(structs.replace(it, wire_max=5) if it == CORE_PROTOCOL else it for it in me.speaks)
-        return structs.replace(me, speaks=speaks) if me.id in old else me
-
-    monkeypatch.setattr(NodeState, "own_record", record)
-    pool = VotingPool(engine, "abcd", regions="xxyz")
-    for name in "abcd":
-        assert pool.settles("abcd", 70)
-        pool.world.crash(name)
-        old.remove(name)
-        pool.world.start(name)
-        pool.world.run(10)
-    assert pool.voters("a") in ("acd", "bcd")
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from restored import restored
 
 from mpreg_client.wire.frames import TO_CLIENT, ClientHello, ClientRequest, Done, Offer
 from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
+from mpreg_core.limits import PROTOCOL_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.lifecycle.frames import CancelFrame, ReplyFrame, RequestFrame
@@ -93,7 +94,7 @@ class Desk:
 
 
 ME, OTHER = Endpoint("127.0.0.1", 50_001), Endpoint("127.0.0.1", 50_002)
-HELLO = ClientHello("test", 1, has_metadata=True)
+HELLO = ClientHello("test", 1, protocol=PROTOCOL_VERSION)
 TO_NODE, FROM_NODE = FrameEncoder(CLIENT_CHANNEL, "a client"), MessageDecoder(TO_CLIENT)
 
 

@@ -27,10 +27,10 @@ FAILED_ONCE = (
     (2027, "quorum"),  # a hub kept the findings that it had last sent
     (3011, "raft", "slow_machines"),  # a node kept the failed members of a pool that it had left
     (3021, "raft", "slow_machines"),  # a client with one address stayed on a dropped connection
-    (7110, "quorum"),  # in 0.2.0, permits stayed taken while nobody held them
+    (7110, "quorum"),  # permits stayed taken while nobody held them
     (19587, "quorum"),  # a dropped idle connection outlasted its timeout: a limit in the manual
-    (31217, "quorum"),  # in 0.2.0, a rolling restart stopped the engine
-    (37604, "quorum"),  # in 0.2.0, a write that had timed out overwrote later ones
+    (31217, "quorum"),  # a rolling restart stopped the engine
+    (37604, "quorum"),  # a write that had timed out overwrote later ones
     (329775435, "raft"),  # a joint configuration lacked the quorum of one half
     (329775441, "raft", "domains"),  # a hub kept expired answers about instances
     (329775442, "raft"),  # a restart left two voters, and a leader handed over to a voter that was behind
@@ -102,9 +102,9 @@ FAILED_AS_DRAWN = (
 """New workloads change these plans, so `test_swarm_itself.py` also has each cause alone."""
 
 FAILED_AT_A_DISTANCE = (
-    (31878272, "quorum"),  # in 0.4.0, a firewalled hub kept a lone hub from ever deciding
-    (31878261, "raft"),  # in 0.4.0, a firewalled hub became a voter
-    (31878285, "raft"),  # in 0.4.0, a lone hub decided nothing while another joined over a thin link
+    (31878272, "quorum"),  # a firewalled hub kept a lone hub from ever deciding
+    (31878261, "raft"),  # a firewalled hub became a voter
+    (31878285, "raft"),  # a lone hub decided nothing while another joined over a thin link
     (31878340, "quorum"),  # the same
     (77123034, "quorum"),  # after a broken connection, each voter sent a newcomer the lost values again and again
 )
@@ -132,7 +132,7 @@ The other lists leave out `DISTANCE` and thin links, or all else.
 
 FAILED_IN_A_JOIN = ((472819544, "quorum"),)  # repeated reads of restored keys starved the catch-up
 
-NEWER_THAN_SEEDS = {"bulk", "handlers", "hubs.cancels_lost_streams", "hubs.queues_streams", "hubs.detects_congestion"}
+NEWER_THAN_SEEDS = {"bulk", "handlers", "hubs.detects_congestion"}
 
 
 def as_it_failed(seed, engine, *without):

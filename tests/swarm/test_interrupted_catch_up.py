@@ -96,7 +96,7 @@ def test_a_read_that_waited_for_lost_decisions_blocks_none_after_a_recovery(fede
 
 
 @pytest.mark.parametrize("layout", ["hubs:1", "hubs:3"])
-@pytest.mark.parametrize("voters_tell", [True, False], ids=["voters tell", "older voters"])
+@pytest.mark.parametrize("voters_tell", [True, False], ids=["voters tell", "voters do not tell"])
 def test_a_recovery_there_is_refused_while_the_pool_decides(federation, late, monkeypatch, voters_tell):
     if not voters_tell:
         monkeypatch.setattr("mpreg_node.builtin.backup.api.DECIDES", "mpreg.backup.later")

@@ -1,6 +1,5 @@
 """A stream is a call from its opening to its outcome. The hubs and clients are whole, as in the swarm."""
 
-import errno
 from collections import Counter
 from functools import partial
 from itertools import count
@@ -11,9 +10,8 @@ import pytest
 from swarm.federation import formed
 from swarm.plan import calm
 from swarm.slots import gauge, miscounts
-from swarm.sockets import Socket
 
-from mpreg_client import DeclinedError, MpregError, UnavailableError, reply_body, serving_body
+from mpreg_client import DeclinedError, MpregError, UnavailableError
 from mpreg_client.parts.channel import Sender
 
 pytestmark = pytest.mark.slow
@@ -305,79 +303,6 @@ def test_streams_take_shortcuts_and_count_at_their_instance(federation):
     assert (ends(federation, readers), readers[-1].items) == ({"ok": 240}, [1])
 
 
-def restart_proxy(host, gap_s):
-    """Reset a host's connections, and refuse its new ones for a while."""
-    answer = Socket._answer
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Socket, "_answer", lambda end, port: answer(end, None if end.process is host.process else port))
-        for end in host.federation.internet.ends_at(host.machine):
-            end.break_off(errno.ECONNRESET)
-        host.federation.world.run(gap_s)
-
-
-@pytest.mark.parametrize("switched_off", ["hubs.cancels_lost_streams"])
-@pytest.mark.parametrize(
-    ("layout", "kind", "gap_s"), [("hubs:1", "client", 2), ("planet:2", "client", 14), ("region:2", "node", 2)]
-)
-def test_a_kept_stream_outlasts_a_proxy_and_ends_with_its_caller(federation, kind, gap_s):
-    serve(client_at(federation, federation.hubs[-1]), (ticks := Ticks()).rows, concurrency=1)
-    reader = Reader(caller := client_at(federation) if kind == "client" else federation.hubs[-2])
-    assert federation.wait(lambda: reader.items, 5)
-    restart_proxy(caller, gap_s)
-    assert federation.wait(lambda: reader.end or len(reader.items) > 200, 60)
-    assert (reader.error, reader.items, ticks.started) == (None, [*range(len(reader.items))], 1)
-    assert federation.hubs[-1].look(partial(gauge, service="rows")) == 1
-    caller.kill()
-    assert federation.wait(lambda: ticks.ended and not federation.hubs[-1].look(gauge), 31)
-
-
-@pytest.mark.parametrize("switched_off", ["hubs.cancels_lost_streams"])
-@pytest.mark.parametrize("after_s", [1, 7], ids=["upload", "download"])
-def test_a_kept_body_outlasts_a_proxy(federation, after_s):
-    sent, got = [bytes([it]) for it in range(10)], []
-
-    async def slowly(parts):
-        for part in parts:
-            yield part
-            await anyio.sleep(0.5)
-
-    async def copy(request, body):
-        return slowly([part async for part in body])
-
-    async def offer():
-        async with serving_body(server.api, "copy", copy):
-            await anyio.sleep_forever()
-
-    async def call():
-        async with reply_body(caller.api, "copy", None, slowly(sent), timeout=30) as parts:
-            got.extend([part async for part in parts])
-
-    server, caller = client_at(federation), client_at(federation)
-    for host, work in ((server, offer), (caller, call)):
-        host.process.spawn(work)
-        federation.world.run(after_s)
-    restart_proxy(caller, 2)
-    assert federation.wait(lambda: got == sent, 20)
-
-
-@pytest.mark.parametrize("switched_off", ["hubs.queues_streams"])
-@pytest.mark.parametrize("layout", ["hubs:1", "region:2", "planet:2"])
-@pytest.mark.parametrize(("first_item_s", "entry"), [(0, 0), (600, -1)])
-def test_without_a_queue_streams_take_every_slot_and_the_rest_is_refused(federation, first_item_s, entry):
-    async def rows(request):
-        await anyio.sleep(first_item_s)
-        yield 0
-        await anyio.sleep_forever()
-
-    servers = [serve(client_at(federation, it), rows, concurrency=2) for it in federation.hubs[-2:]]
-    caller = client_at(federation, federation.hubs[entry])
-    for free in (2 * len(servers), 0):
-        readers = [Reader(caller, timeout=60) for _ in range(free + 20)]
-        federation.world.run(1.5)
-        assert Counter(it.end for it in readers) == Counter({"": free, "overloaded": 20})
-
-
-@pytest.mark.parametrize("switched_off", ["hubs.queues_streams"])
 def test_streams_that_end_at_once_still_take_turns(federation):
     async def rows(request):
         yield 0

@@ -1,13 +1,11 @@
 """Large transfers over a thin link take at most twice TCP's time and 1.5 times its bytes, also with a break."""
 
 import pytest
-from msgspec.structs import replace
 from swarm.transfers import Sites, measure
 
 from mpreg_core import InvalidInputError
 from mpreg_core.toolbox import ItemFetcher
 from mpreg_node.api.state.linearizable import LinearizableAccess
-from mpreg_node.features.shared import tables
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
@@ -54,15 +52,6 @@ def test_a_catch_up_without_gossip_reads_each_key_once_and_resumes_after_a_break
     cost = measure("backup", tmp_path, hubs=2, breaks=True)
     assert cost.time < 3, cost
     assert 4 / 3 <= cost.bytes < 1.7, f"Base64 adds a third: {cost}"
-
-
-def test_a_subscriber_of_an_earlier_release_gets_a_table_page_by_page(tmp_path, monkeypatch):
-    on_ack = tables.Table.on_ack
-    monkeypatch.setattr(tables, "has_protocol", lambda *_: False)
-    monkeypatch.setattr(tables.Table, "on_ack", lambda *given: on_ack(*given[:-1], replace(given[-1], number=0)))
-    cost = measure("table_snapshot", tmp_path, size=1_000_000)
-    assert cost.time <= 2, cost
-    assert cost.bytes <= 1.5, cost
 
 
 @pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1")])

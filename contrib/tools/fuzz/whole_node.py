@@ -3,7 +3,7 @@
 from mpreg_client.wire.frames import ClientHello
 from mpreg_core import NS_PER_MS, PLANES, CoreFailed, Endpoint, Lane, Occurrence, StrategyFailed
 from mpreg_core.frames.codec import CLIENT_CHANNEL, encode_body, encode_frame
-from mpreg_core.limits import WIRE_VERSION
+from mpreg_core.limits import PROTOCOL_VERSION, WIRE_VERSION
 from mpreg_node.kernel.actions import Action, WriteRecord
 from mpreg_testkit import Fleet, installed_parts
 
@@ -25,7 +25,7 @@ class WholeNode:
         self.fleet = fleet
         self.core = fleet.world.nodes[HUB].core
         self.now_ns = fleet.world.now_ns
-        hello = encode_body(ClientHello("sim", WIRE_VERSION))
+        hello = encode_body(ClientHello("sim", WIRE_VERSION, protocol=PROTOCOL_VERSION))
         self(bytes([FROM_CLIENT]) + encode_frame(CLIENT_CHANNEL, "client", hello))
 
     def __call__(self, data: bytes) -> None:

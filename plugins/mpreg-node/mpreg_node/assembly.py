@@ -86,8 +86,7 @@ def assemble(
                 transport.learn(occurrence.event.member)
         on_occurrences(occurrences)
 
-    hubs = config.hubs
-    callers = Callers(plugins.of(CallerSpec), hubs.application_networks, reads_statuses=hubs.application_statuses)
+    callers = Callers(plugins.of(CallerSpec), config.hubs.application_networks)
     driver = Driver(make_core, transport, plan.journal, shown, seals_of(config), callers)
     return driver, {plane: Endpoint(plan.host, port) for plane, port in ports.items()}
 
@@ -203,8 +202,6 @@ def changeable_settings(config: NodeConfig) -> dict[str, Any]:
         "tags": dict(node.tags),
         "capacity": most[node.hub_tier],
         "check_commands": hubs.check_commands,
-        "cancels_lost_streams": hubs.cancels_lost_streams,
-        "queues_streams": hubs.queues_streams,
         "cleanup_ns": ns(config.memory.cleanup_interval),
         "authorization": authorization_of(config),
         "open_to_all": authentication is not None and authentication.method == "none",

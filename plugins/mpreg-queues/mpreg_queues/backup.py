@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec.structs import astuple
 
-from mpreg_client.wire.jobs import DAY_MS, CopiedJob, JobId, Kept, NewJob, Put, StrictPut, put_for
+from mpreg_client.wire.jobs import DAY_MS, CopiedJob, JobId, Kept, NewJob, Put
 from mpreg_core import Decided, MpregError, NoQuorumError
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.broker import QueueBroker
@@ -106,8 +106,6 @@ class QueueBackup:
             knows_acks, known = bool(name) and name == self.name, self._broker.job_index.ids
             then([job for job in jobs if job.id not in known and not (knows_acks and self._is_done(job.at))])
 
-        if put_for(map(self._new_job, jobs)) is StrictPut:
-            self._broker.consensus.require_metadata()
         self._broker.consensus.after_read(find)
 
     def _put_next(self, puts: Iterator[Put], origins: Origins, reply: Reply, outcome: object) -> None:

@@ -71,8 +71,6 @@ class Binder:
     async def _add(self, binding: Binding) -> None:
         keys, scope = self._access.node.state, scope_of(binding.pool)
         if not await self._has(binding, scope):
-            if (broker := self._queues.brokers.get(binding.pool)) is not None:
-                broker.consensus.require_bindings()
             if len(set(self._queues.bound.of_pool(binding.pool)) - {binding}) >= BINDINGS_MAX:
                 raise OverloadedError(f"pool {binding.pool} has {BINDINGS_MAX} bindings: unbind some, or use wildcards")
             await keys.put(binding.key, to_builtins(binding), scope=scope, consistency="linearizable")

@@ -5,10 +5,8 @@ from collections.abc import Callable, Iterator
 from mpreg_client.flow_control.byte_window import ByteLimit
 from mpreg_client.wire.jobs import DECISION_S_MIN
 from mpreg_core import NS_PER_S, Proposal, ReadDone, ns
-from mpreg_core.errors import WrongVersionError
-from mpreg_node.compat.peers import BINDINGS_PROTOCOL, METADATA_PROTOCOL
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_queues.slot import PageSlot
 from mpreg_queues.waiters import OpenProposal
 
@@ -59,20 +57,6 @@ class ConsensusClient:
     def may_be_behind(self) -> bool:
         """True if this process was paused, and no read barrier has succeeded since."""
         return self._confirmed_ns < self._state.woke_ns
-
-    def require_metadata(self) -> None:
-        """Raise `WrongVersionError` if a member, even a failed one, would deliver jobs without headers or delay."""
-        self._require(METADATA_PROTOCOL, "jobs with headers or a delay")
-
-    def require_bindings(self) -> None:
-        """Raise `WrongVersionError` if a member, even a failed one, would deliver jobs without their topics."""
-        self._require(BINDINGS_PROTOCOL, "bindings")
-
-    def _require(self, protocol: int, what: str) -> None:
-        members = (entry.member for entry in self._stack.table)
-        if old := sorted(it.id for it in members if it.status != "left" and not has_protocol(it, protocol)):
-            message = f"pool {self.pool} has a member that is too old for {what}: update {old[0]}"
-            raise WrongVersionError(message, where=old[0])
 
     def propose(
         self, key: str, value: bytes, after: int, proposed: OpenProposal, timeout_ns: int = DECISION_TIMEOUT_NS

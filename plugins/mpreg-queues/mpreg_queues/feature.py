@@ -21,7 +21,6 @@ from mpreg_client.wire.jobs import (
     Seen,
     Settle,
     Show,
-    StrictPut,
     Take,
     Withdraw,
     answers,
@@ -217,8 +216,6 @@ class Queues(Feature, Timer):
     def _begin(self, broker: QueueBroker, call: Call, reply: Reply, producer: Principal | None) -> Consumer | None:
         match call:
             case Put():
-                if isinstance(call, StrictPut):
-                    broker.consensus.require_metadata()
                 origins = dict.fromkeys((job.id for job in call.jobs), Origin(producer)) if producer else NO_ORIGINS
                 broker.put(call, reply, None, origins)
             case Take():

@@ -29,8 +29,6 @@ SETTINGS: dict[str, tuple[Any, ...]] = {
     "network.shortcuts": (False,),
     "node.drain_timeout": (1, 5),
     "node.goes_home": (False,),
-    "hubs.cancels_lost_streams": (False,),
-    "hubs.queues_streams": (False,),
     "hubs.detects_congestion": (False,),
     "memory.max_consensus_proposals": (32, 64),
     "memory.max_gossip_messages": (16, 256),

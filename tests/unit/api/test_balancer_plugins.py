@@ -72,7 +72,7 @@ def has_watchdog():
 async def test_all_requests_go_to_the_cheap_region(node):
     async with two_regions(node, balancer=CHEAPEST) as us:
         assert await served(us) == {"eu": 40}
-        assert all("balancer" not in pool.strategies for pool in us.status().pools)  # older clients decode these
+        assert all("balancer" not in pool.strategies for pool in us.status().pools)
     assert not has_watchdog()
 
 

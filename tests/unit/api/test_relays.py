@@ -9,6 +9,7 @@ from real_nodes import until
 from mpreg_client.wire.frames import ClientHello
 from mpreg_core import Endpoint, FrameDropped
 from mpreg_core.frames.codec import CLIENT_CHANNEL, encode_body, encode_frame
+from mpreg_core.limits import PROTOCOL_VERSION
 from mpreg_node import ConfigProblems
 
 __all__ = ["riding"]
@@ -59,7 +60,7 @@ async def test_only_nodes_are_heard_by_a_transport_that_proves_no_source(riding,
     """It says that the client is on this machine, where clients need no token."""
     g = riding("g", "global", "us", security=security)
     async with g as api, api.events() as events:
-        hello = encode_frame(CLIENT_CHANNEL, "me", encode_body(ClientHello("", 1)))
+        hello = encode_frame(CLIENT_CHANNEL, "me", encode_body(ClientHello("", 1, protocol=PROTOCOL_VERSION)))
         Bus.stops[g.endpoints["routing"]].sink.on_frames("routing", Endpoint("127.0.0.1", 9), [hello], "stream")
         while not isinstance(event := (await anext(events)).event, FrameDropped):
             pass

@@ -5,7 +5,6 @@ from fleets import formed
 
 from mpreg_core.contracts.consensus import Proposal
 from mpreg_core.contracts.events import Decided, Published, RouteChanged
-from mpreg_node.compat.service_summaries import LegacySummaries
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.instances import Instances
@@ -33,9 +32,7 @@ def events(fed, node, kind):
 def test_nodes_find_each_other_decide_and_notice_a_loss_without_other_features(federation):
     def make(settings, parts_of):
         core = Kernel(NodeState(settings, parts_of))
-        tables = Tables(core.state)
-        summaries = LegacySummaries(core.state, Directory(core.state, tables, Instances(core.state)))
-        core.add(Hierarchy(core.state, summaries))  # without it, a node may know no other hub
+        core.add(Hierarchy(core.state))  # without it, a node may know no other hub
         return core
 
     fed = grown(federation, make)

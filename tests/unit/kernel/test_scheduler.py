@@ -40,7 +40,7 @@ class Shadowing(Timer):
 
 
 class WithOwnMethod(Timer):
-    """As a subclass of `Round` could be in 0.3.0."""
+    """A timer with a `reschedule` of its own."""
 
     move = reschedule = Plain.move
 

@@ -8,21 +8,18 @@ from msgspec.structs import replace
 
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.limits import INCARNATION_STEP_MAX, TAG_BYTES_MAX
-from mpreg_node.wire.bloom import Bloom
 from mpreg_node.wire.hub_summary import (
-    NAMES_BYTES,
     HubSummary,
-    ServiceLine,
-    ServiceSummary,
     bare_member,
     decode_summary,
+    no_services,
     nodes_below,
 )
 
 SUMMARY = HubSummary(
     hub="r-eu", tier="regional", region="eu", address=Address("r-eu", 1, 2, 3, 4), incarnation=3, sequence=7,
     children=3, capacity=4, ids=("l-eu-1",),
-    services=ServiceSummary(hub="r-eu", region="eu", clusters=1, services={}, ids=("c-1",)),
+    services=no_services("r-eu", "eu"),
 )  # fmt: skip
 
 
@@ -36,7 +33,7 @@ def test_the_incarnation_orders_summaries_then_the_sequence_then_the_graver_stat
 @pytest.mark.parametrize(("status", "told"), [("alive", "alive"), ("suspect", "alive"), ("failed", "failed")])
 def test_a_summary_is_handed_down_without_ids_and_without_suspicions(status, told):
     handed = replace(SUMMARY, status=status).relayed()
-    assert (handed.status, handed.ids, handed.services.ids) == (told, (), ())
+    assert (handed.status, handed.ids, handed.has_counts) == (told, (), True)
     assert replace(handed, status="alive", ids=SUMMARY.ids, services=SUMMARY.services) == SUMMARY
 
 
@@ -110,15 +107,6 @@ def test_a_suspect_or_draining_hub_is_there_and_not_to_be_chosen(status, drainin
 def test_two_summaries_are_the_same_if_only_their_versions_differ():
     assert SUMMARY.is_same(replace(SUMMARY, incarnation=4, sequence=1, word=2))
     assert not SUMMARY.is_same(replace(SUMMARY, children=2))
-
-
-def test_a_hub_may_have_what_it_has_no_room_to_name():
-    line = ServiceLine(1, 1, 1.0, 0.0, "c", "l", "healthy", 0.0)
-    services = ServiceSummary(hub="r-eu", region="eu", clusters=1, services={"pay": line})
-    names = Bloom(NAMES_BYTES)
-    names.add("lend")
-    for told, may_have in ((b"", [True, False, False]), (names.content(), [True, True, False])):
-        assert [replace(services, names=told).may_have(each) for each in ("pay", "lend", "rent")] == may_have
 
 
 def test_a_node_that_failed_below_one_hub_and_is_below_another_has_moved():

@@ -16,11 +16,9 @@ DATAGRAM_BYTES = 2048
 def udp_answers(
     host: str, member: "Member", token: int, seals: "DatagramCipher | None", timeout_s: float
 ) -> "dict[Plane, bool]":
-    """Whether each port answers. Empty for an older release. The node knows `token` from a question by TCP."""
-    from mpreg_node.features.probes.messages import UDP_PLANES, answers_probes
+    """Whether each port answers. The node knows `token` from a question by TCP."""
+    from mpreg_node.features.probes.messages import UDP_PLANES
 
-    if not answers_probes(member):
-        return {}
     return {plane: _answers(host, member.address.port(plane), plane, token, seals, timeout_s) for plane in UDP_PLANES}
 
 

@@ -43,7 +43,7 @@ from mpreg_core.api.state import Scope
 from mpreg_core.errors import ForbiddenError, UnavailableError, WrongFederationError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, DECODE_ERRORS, FrameEncoder, FrameError, channel_decoder
 from mpreg_core.frames.framing import LARGE_BYTES, Framer, framed
-from mpreg_core.limits import OUTBOX_BYTES_MAX, OUTBOX_PARTS_BYTES_MAX, WIRE_VERSION
+from mpreg_core.limits import OUTBOX_BYTES_MAX, OUTBOX_PARTS_BYTES_MAX, PROTOCOL_VERSION, WIRE_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_core.sockets import (
     WOULD_BLOCK,
@@ -164,7 +164,7 @@ class Link:
                 raise BrokenLinkError(f"another program listens at {Endpoint(host, port)}")
             link._on_welcome(
                 await link._exchange(
-                    ClientHello(federation, WIRE_VERSION, token, bool(shortcut_to), has_metadata=True, home=home), hint
+                    ClientHello(federation, WIRE_VERSION, token, bool(shortcut_to), True, home, PROTOCOL_VERSION), hint
                 )
             )
         except BaseException:

@@ -79,8 +79,9 @@ class HubShare(Struct, frozen=True, array_like=True, gc=False):
 class ClientHello(Struct, frozen=True, array_like=True, tag=1):
     """The first message of a connection. `token` authenticates the client, if the node asks for that.
 
-    If it `is_shortcut`, the client has another hub, and a refusal costs it nothing. If it `has_metadata`, it knows
-    headers, tags and keys. `home` names that other hub, in whose region the client's calls count.
+    If it `is_shortcut`, the client has another hub, and a refusal costs it nothing. `home` names that other hub, in
+    whose region the client's calls count. A hub of 0.5.0 needs `has_metadata` to be true. `protocol` is the client's
+    `PROTOCOL_VERSION`, which 0.5.0 does not send.
     """
 
     federation: Name
@@ -89,6 +90,7 @@ class ClientHello(Struct, frozen=True, array_like=True, tag=1):
     is_shortcut: bool = False
     has_metadata: bool = False
     home: Name = ""
+    protocol: int = 0
 
 
 class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):

@@ -119,7 +119,7 @@ class Window(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
-    """Register, deregister or heartbeat an instance at a hub, or list the best `limit` ones that serve `id`.
+    """Register, deregister or heartbeat an instance at a hub.
 
     A hub that drains lends its instances to another one, and that one returns them (`lend`, `return`). If a client's
     registration or deregistration misses its `window`, the response is `Late`. An owner asks its hub with `admit`
@@ -131,7 +131,7 @@ class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
     id: str = ""
     load: float | None = None
     status: str | None = None
-    near: Coordinates | None = None
+    near: Coordinates | None = None  # 0.5.0 sends this field and the next; no verb reads them
     limit: int = 10
     window: Window | msgspec.UnsetType = msgspec.UNSET
     version: Natural | msgspec.UnsetType = msgspec.UNSET  # of a registration that is lent, or of a tombstone

@@ -83,7 +83,7 @@ class Authorization:
         alias, grants = (self.aliases or {}).get(name), self.roles.get(name)
         if grants is None:
             return name, alias
-        # A role without `prioritize` has the same digest as at a node of 0.3.
+        # An empty `prioritize` is left out, because nodes of 0.5.0 compare their digests with this one.
         granted = [each.all for verb, each in grants.by_verb.items() if each.all or verb != "prioritize"]
         return name, alias, grants.is_enforced, granted
 
@@ -200,6 +200,6 @@ def _find(grants: Grants, action: Action, verb: Verb, name: str) -> str | None:
     if verb == "subscribe" and ("*" in name or "#" in name) and is_pattern(name):
         parts = ((each, intersection(name, each)) for each in granted.all)
         return next((each for each, part in parts if part == name or (part and action != "join")), None)
-    if action == "call" and name.startswith(PARTS):  # of a server of 0.2.0: the random name of a body protects it
+    if action == "call" and name.startswith(PARTS):  # it names no service, and its random part protects it
         return next(iter(granted.all), None)
     return granted.find(name)

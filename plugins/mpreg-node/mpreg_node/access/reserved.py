@@ -38,7 +38,7 @@ def overlap(one: str, other: str) -> bool:
 def service_of(name: str) -> str:
     """Return the service whose streamed bodies `name` carries, else `name`.
 
-    The parts of a server of 0.2.0 name no service, and stay as they are.
+    The parts of a service with a very long name do not name it, and stay as they are.
     """
     prefixes = _BODY_PREFIXES.match(name)
     return name[prefixes.end() :] if prefixes else name

@@ -12,15 +12,12 @@ from mpreg_client.wire.services import ClustersCall, DiscoverCall, ProposeCall, 
 from mpreg_client.wire.windows import LateWriteError
 from mpreg_core.api.messages import Handler, Json, Request
 from mpreg_core.errors import InvalidInputError, NoQuorumError
-from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_node.api import client_views
-from mpreg_node.api.catalog.discovery import caller_of
 from mpreg_node.api.catalog.instance_fetch import GatherCall, NodeLocation
 from mpreg_node.api.rpc import answering, decode_call
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.api.state.linearizable import StateCall
 from mpreg_node.api.state.watch_catchup import VERSIONS_SERVICE, VersionsCall
-from mpreg_node.compat.peers import as_cluster
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.state.scopes import STATE_SERVICE
 from mpreg_node.kernel.state import NodeState
@@ -76,11 +73,7 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
         if call.verb == "tombstone" and not request.client:
             await node.registrations.add_tombstone(call.id, call.version or 0)
             return None
-        if call.verb == "serving":  # from a node of an older release
-            found = await node.fetcher.gather(GatherCall(call.id[:NAME_CHARACTERS_MAX], timeout=0.9))
-            best = caller_of(core.itself, call.near).rank(it for it in found.instances if it.status != "unknown")
-            return to_json([as_cluster(instance) for instance in best[: min(call.limit, 100)]])
-        verbs = "register, lend, return, heartbeat, maintenance, set_tags, admit, deregister or serving"
+        verbs = "register, lend, return, heartbeat, maintenance, set_tags, admit or deregister"
         raise InvalidInputError(f"expected {verbs}, got {call.verb!r:.40}")
 
     return {

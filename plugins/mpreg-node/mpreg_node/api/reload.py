@@ -36,7 +36,7 @@ FIXED: Mapping[str, str] = {
     **dict.fromkeys(("network.listen_host", "network.listen_port", "network.gossip_port"), OPEN),
     **dict.fromkeys(("network.membership_port", "network.consensus_port", "network.routing_port"), OPEN),
     "network.advertise_host": KNOWN,
-    **dict.fromkeys(("hubs.application_networks", "hubs.application_statuses", "federation.voter_placement"), MADE),
+    **dict.fromkeys(("hubs.application_networks", "federation.voter_placement"), MADE),
     "hubs.detects_congestion": MADE,
     "federation.default_scope": CONNECTED,
     **dict.fromkeys(("plugins.block", "plugins.require"), LOADED),

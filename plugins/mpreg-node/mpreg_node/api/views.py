@@ -268,9 +268,6 @@ def members_seen(state: NodeState, stack: PoolStack) -> list[MemberSeen]:
 
 def _view(hub: HubSummary, present: Collection[NodeId], clusters: int | None, services: list[str]) -> HubView:
     """A hub as people see it. What failed below it, and is `present` elsewhere, has moved."""
-    below = hub.services
-    if below is not None and below.clusters and not clusters:  # a hub of an older release has relayed it
-        clusters, services = below.clusters, list(below.services)
     return HubView(
         id=hub.hub,
         tier=hub.tier,
@@ -279,9 +276,9 @@ def _view(hub: HubSummary, present: Collection[NodeId], clusters: int | None, se
         draining=hub.draining,
         coordinates=hub.coordinates,
         parent=hub.parent,
-        children=hub.children if below is not None else None,
-        clusters=clusters if below is not None else None,
-        services=named(dict.fromkeys(services)) if below is not None else (),
+        children=hub.children if hub.has_counts else None,
+        clusters=clusters if hub.has_counts else None,
+        services=named(dict.fromkeys(services)) if hub.has_counts else (),
         failed=tuple(node for node in hub.failed if node not in present),
     )
 

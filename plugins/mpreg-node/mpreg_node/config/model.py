@@ -114,7 +114,7 @@ class FederationSection(Section, frozen=True, kw_only=True):
     - `default_scope`: the scope of a key, counter or proposal if the caller names none. Give all nodes the same one.
       If it is not set, a node keeps the default of the release that last wrote its `data_dir`. A new node takes the
       default of the hub that it joins, and a new federation has `federation`.
-    - `voter_placement`: whether voters are placed by region and zone. If false, the oldest members vote, as in 0.2.0.
+    - `voter_placement`: whether voters are placed by region and zone. If false, the oldest members vote.
       Give all hubs the same value.
     - `separate_from`: ids of hubs that have this federation's name, and run in another global pool on purpose.
       `mpreg doctor` does not report them as `separate_pools`. It prevents no join.
@@ -192,14 +192,8 @@ class HubsSection(Section, frozen=True, kw_only=True):
     - `check_commands`: whether an instance's health check may run a command on this host.
     - `application_networks`: the networks in which this hub may call applications, such as `10.0.0.0/8`. By default, it
       may call all but link-local addresses.
-    - `application_statuses`: whether an application's 429 means `overloaded`, and another 4xx is final. If false, each
-      status but 2xx is `handler_failed`, without `status` and `body`, as in 0.2.0.
-    - `cancels_lost_streams`: whether a stream or body is cancelled 0.75 s after its caller's connection closes. If
-      false, the caller has 20 s to reconnect, as in 0.3.0. A killed caller then keeps its slot for up to 30 s.
-    - `queues_streams`: whether a stream or body waits if open ones hold all slots of this node's instances. If false,
-      it goes elsewhere or is refused, as in 0.3.0.
     - `detects_congestion`: whether requests avoid an instance with more slow calls than it is known to run at once. If
-      false, load moves them only once it is at a limit, as in 0.3.0.
+      false, load moves them only once it is at a limit.
     """
 
     max_regional_hubs: Count = 100
@@ -207,9 +201,6 @@ class HubsSection(Section, frozen=True, kw_only=True):
     max_clusters: Count = 1000
     check_commands: bool = False
     application_networks: tuple[str, ...] = ()
-    application_statuses: bool = True
-    cancels_lost_streams: bool = True
-    queues_streams: bool = True
     detects_congestion: bool = True
 
 

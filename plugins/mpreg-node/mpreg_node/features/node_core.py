@@ -6,7 +6,6 @@ from typing import Any
 
 from mpreg_core.api.clusters import ClusterStatus
 from mpreg_core.ids import ClusterId
-from mpreg_node.compat.service_summaries import LegacySummaries
 from mpreg_node.features.clients.clients import Clients
 from mpreg_node.features.clients.puts import ClientPuts
 from mpreg_node.features.clients.services import ClientServices
@@ -26,10 +25,10 @@ from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.registry.stranded import StrandedOwners
 from mpreg_node.features.registry.takeover import Takeover
 from mpreg_node.features.requests.balancing.balancers import Balancers
-from mpreg_node.features.requests.compat.attempts import NumberedAttempts
-from mpreg_node.features.requests.compat.searches import NumberedSearches
 from mpreg_node.features.requests.lifecycle.requests import Requests
 from mpreg_node.features.requests.lifecycle.suggestions import Suggestions
+from mpreg_node.features.requests.numbered.attempts import NumberedAttempts
+from mpreg_node.features.requests.numbered.searches import NumberedSearches
 from mpreg_node.features.requests.proxies.proxies import Proxies
 from mpreg_node.features.requests.routing.hold_policy import HoldPolicy
 from mpreg_node.features.requests.routing.locator import Locator
@@ -70,7 +69,7 @@ class NodeCore(Kernel):
         self.owners = Owners(state, self.tables, self.registrations, self.directory)
         stranded = StrandedOwners(state, self.tables, self.registrations, self.directory)
         super().__init__(state)
-        self.hierarchy = Hierarchy(state, LegacySummaries(state, self.directory))
+        self.hierarchy = Hierarchy(state)
         self.clock = ClockSync(state)
         self.replication = Replication(state)
         self._future_writes = future_writes = FutureWrites(state, self.clock, self.replication)

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from mpreg_node.features.registry.registrations import RegistrationStore
     from mpreg_node.features.registry.takeover import Takeover
     from mpreg_node.features.requests.balancing.balancers import Balancers
-    from mpreg_node.features.requests.compat.searches import NumberedSearches
     from mpreg_node.features.requests.lifecycle.requests import Requests
+    from mpreg_node.features.requests.numbered.searches import NumberedSearches
     from mpreg_node.features.shared.tables import Tables
     from mpreg_node.features.state.decisions import Decisions
     from mpreg_node.features.state.future_writes import FutureWrites

@@ -222,8 +222,6 @@ class NodeSettings:
     shortcuts: bool = True  # steady traffic from, through or to this hub may skip hubs
     keeps_connections: bool = True  # the transport does not close a connection after each batch
     places_voters: bool = True  # by failure domain
-    cancels_lost_streams: bool = True  # when the connection of their caller closes
-    queues_streams: bool = True  # also behind open streams, which may never end
     detects_congestion: bool = True  # backends without a set limit have a window for slow calls
     application_networks: tuple[str, ...] = ()  # in which proxies of other nodes may connect to its applications
     peers: Mapping[NodeId, Address] = field(default_factory=dict)  # the configured addresses of other nodes

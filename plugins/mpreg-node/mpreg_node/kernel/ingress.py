@@ -3,8 +3,9 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
+from mpreg_client.wire.frames import ClientHello
 from mpreg_core.api.identity import Identity
 from mpreg_core.frames.codec import (
     DECODE_ERRORS,
@@ -29,6 +30,9 @@ from mpreg_node.kernel.strategy_runner import StrategyRunner
 
 HEARD_NS = NS_PER_S
 """Minimum interval at which a detector is notified of traffic from one member."""
+
+PROTOCOL_OF_OFFERS = 10
+"""The protocol of a client of 0.5.0. Its hello names none, and only its offer to multiplex shows its release."""
 
 HEAD_BYTES = len(channel_head(0))
 
@@ -111,6 +115,8 @@ class Ingress:
             message = own.decoder.decode(envelope.body)
             if is_checked and not isinstance(message, INTRODUCTIONS):
                 self._check_owner(envelope.source)
+            if envelope.offer and isinstance(message, ClientHello) and not message.protocol:
+                message = structs.replace(message, protocol=PROTOCOL_OF_OFFERS)
             own.handlers[type(message)](envelope.source, endpoint, message)
         elif (target := self._pools.channels.get(envelope.channel)) is not None:
             check_plane(plane, (target[1].plane,))

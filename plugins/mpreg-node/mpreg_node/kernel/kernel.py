@@ -386,7 +386,7 @@ class Kernel:
     # bounds
 
     def _clean(self) -> None:
-        """Reap old members, and let the features collect garbage."""
+        """Reap the members that are long gone, and let the features collect garbage."""
         self.pools.reap()
         self.witness.clean()
         self._notify_features("cleaning up", lambda feature: feature.clean())

@@ -19,12 +19,9 @@ from mpreg_core.toolbox.send_window import SendWindow, pop_lost
 from mpreg_core.toolbox.silence import PROBE_NS, silence_ns_max
 from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.frames import Mark, MarkEcho
-from mpreg_node.kernel.state import NodeState, endpoint_of, has_protocol
+from mpreg_node.kernel.state import NodeState, endpoint_of
 from mpreg_node.kernel.timers import Timer
 from mpreg_node.wire.channels import CONTROL_CHANNEL
-
-PACING_PROTOCOL = 10
-"""The version of `CORE_PROTOCOL` from which nodes echo marks, and acknowledge the pages of tables by number."""
 
 Messages = dict[Hashable, tuple[Struct, int]]
 """Name -> a message and its size."""
@@ -68,9 +65,6 @@ class Pacer(Timer):
         """Send a message of about `size` bytes in its turn, unless one with this name is underway."""
         connection, endpoint = self._connections.get((to.id, plane)), endpoint_of(to.address, plane)
         if connection is None or connection.started_ms != to.started_ms or connection.to != endpoint:
-            if not has_protocol(to, PACING_PROTOCOL):
-                self._state.send_to((endpoint,), CONTROL_CHANNEL, plane, message)
-                return
             connection = self._connections[to.id, plane] = _Connection(endpoint, plane, to.started_ms)
             self.due_ns = min(self.due_ns, self._state.now_ns + PROBE_NS)
         if not connection.holds(name):

@@ -136,7 +136,7 @@ class PoolStack:
         self.roster = Roster(state, tier)
         self._voters_ns = 0  # when they were set last
         self._has_had_voters = False
-        self._domains: dict[NodeId, str | None] = {}  # of the desired voters
+        self._domains: dict[NodeId, str] = {}  # of the desired voters
         self._shut_down: set[NodeId] = set()  # hubs, also after their return
         self._admitted: set[NodeId] = set()  # global hubs whose `Hello` came before the engine had voters
         self._unjoined: set[NodeId] = set()
@@ -460,16 +460,12 @@ class PoolStack:
         return {it.id for it in silent if it.parent is None and (it.tier != self.tier or it.id in admitted)}
 
     def _find_domains(self, ids: Sequence[NodeId]) -> tuple[tuple[NodeId, str], ...]:
-        """Return the failure domains of the desired voters: regions in the global pool, and zones in a regional one.
-
-        There are none while one runs an older release, because it would give each member its vote back.
-        """
+        """Return the failure domains of the desired voters: regions in the global pool, and zones in a regional one."""
         if self.tier == "local" or not self.state.settings.places_voters:
             return ()
         members = (self.table.member(node) or self.absent[node] for node in ids)
         self._domains = {member.id: self.state.domain_of(member, self.tier) for member in members}
-        names = {*self._domains.values()} - {""}
-        if None in names or len(names) < DOMAINS_MIN:
+        if len({*self._domains.values()} - {""}) < DOMAINS_MIN:
             return ()
         return tuple((node, domain) for node, domain in self._domains.items() if domain)
 

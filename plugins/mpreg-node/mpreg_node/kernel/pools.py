@@ -1,4 +1,4 @@
-"""The set of a node's pools: entering, leaving, and reaping old members.
+"""The set of a node's pools: entering, leaving, and reaping the members that are long gone.
 
 A node remembers the failed members of a pool, also while it is in another pool, and across a restart. When it is back,
 it gossips those that the pool no longer knows. It also remembers the other voters, and so misses one that does not

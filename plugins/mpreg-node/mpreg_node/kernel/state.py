@@ -31,7 +31,7 @@ from mpreg_core.ids import (
     PoolTier,
     Tier,
 )
-from mpreg_core.limits import DRAIN_RETRY_MS, FRAME_BYTES_MAX, WIRE_VERSION
+from mpreg_core.limits import DRAIN_RETRY_MS, FRAME_BYTES_MAX, PROTOCOL_VERSION, WIRE_VERSION
 from mpreg_core.names import PARTS, Endpoint, tier_name
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
 from mpreg_node.kernel.actions import Action, Transmit, WriteRecord
@@ -45,19 +45,13 @@ from mpreg_node.kernel.paths import Paths
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.throttle import EventThrottle
 from mpreg_node.wire.channels import CONTROL_CHANNEL
-from mpreg_node.wire.hub_summary import CORE_PROTOCOL_NAME, HubSummary, nodes_below, protocol_of
+from mpreg_node.wire.hub_summary import CORE_PROTOCOL_NAME, HubSummary, nodes_below
 
 IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
-CORE_PROTOCOL = Speaks("transport", CORE_PROTOCOL_NAME, 2, 10)
-"""Entry of a member's record: the node replicates tables (2), compares clocks and answers probes (3), resolves
-shortcuts (4), witnesses journals (5), places voters by failure domain (6), knows owners and checks (7), knows
-headers, tags and keys (8), knows balancers, priorities, reported load and bindings (9), and paces transfers and obeys
-required balancers (10).
-
-Older nodes relay this entry, but would drop a new field of the record.
-"""
+CORE_PROTOCOL = Speaks("transport", CORE_PROTOCOL_NAME, PROTOCOL_VERSION, PROTOCOL_VERSION)
+"""The entry of a member's record that has the version of the node's own messages."""
 
 
 @lru_cache(maxsize=1_024)
@@ -263,10 +257,8 @@ class NodeState:
         )
 
     @staticmethod
-    def domain_of(member: Member, tier: PoolTier) -> str | None:
-        """Return a member's failure domain in a pool, or an empty string. None if its release places no voters."""
-        if not has_protocol(member, 6):
-            return None
+    def domain_of(member: Member, tier: PoolTier) -> str:
+        """Return a member's failure domain in a pool, or an empty string."""
         return member.region if tier == "global" else member.tags.get(ZONE, "")
 
     # position in the tree: a standby hub is an ordinary member of its primary's pool
@@ -499,8 +491,3 @@ class NodeState:
             if member is not None and (found is None or GRAVITY[member.status] < GRAVITY[found.status]):
                 found = member
         return found
-
-
-def has_protocol(member: Member, version: int) -> bool:
-    """True if a member speaks `CORE_PROTOCOL` of this version, or a later one."""
-    return protocol_of(member) >= version

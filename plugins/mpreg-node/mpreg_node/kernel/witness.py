@@ -25,16 +25,13 @@ from mpreg_core.toolbox import first_position
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.feature import Channel, OnFrame
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.strategy_runner import POSITION_MAX, StrategyRunner
 from mpreg_node.kernel.timers import Timer
 from mpreg_node.wire.channels import WITNESS_CHANNEL
 
 JOURNAL = "witness"
 WITNESS = Channel(WITNESS_CHANNEL, ("consensus",))
-
-SINCE_PROTOCOL = 5
-"""The version of `CORE_PROTOCOL` from which nodes answer a `PositionQuery`."""
 
 QUERY_NS = 500 * NS_PER_MS
 GRACE_ROUNDS = 4
@@ -257,7 +254,7 @@ class Witness(Timer):
         silent = {
             node: member
             for node, member in members.items()
-            if node != state.id and node not in check.answered and (member is None or _is_witness(member))
+            if node != state.id and node not in check.answered and (member is None or member.status != "left")
             if node in voters or (member is not None and member.status != "failed" and not check.was_empty)
         }
         self._query(check, silent)
@@ -292,7 +289,7 @@ class Witness(Timer):
             self.due_ns = min(self.due_ns, check.report_ns)
             return
         check.reported, check.report_ns = engine.position, state.now_ns + REPORT_NS
-        to = [it.address for it in voters if it is not None and it.status != "failed" and _is_witness(it)]
+        to = [it.address for it in voters if it is not None and it.status in ("alive", "suspect")]
         state.send(to, WITNESS_CHANNEL, "consensus", PositionReport(engine.journal.name, engine.position))
 
     def _copy(self) -> dict[str, dict[NodeId, int]]:
@@ -309,8 +306,3 @@ class Witness(Timer):
         self._journal.append(msgpack.encode(seen), checkpoint=is_checkpoint)
         self._saved, self._save_ns = seen, now_ns + SAVE_NS
         self._records = 1 if is_checkpoint else self._records + 1
-
-
-def _is_witness(member: Member) -> bool:
-    is_able = has_protocol(member, SINCE_PROTOCOL)
-    return is_able and member.status != "left"

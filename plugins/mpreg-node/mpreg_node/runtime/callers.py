@@ -36,11 +36,8 @@ HUNG_REMEMBERED_MAX = 10_000
 class Callers:
     """The callers of this node, by the schemes of their addresses. Each is made at its first use, for `networks`."""
 
-    def __init__(
-        self, specs: Iterable[CallerSpec] = (), networks: Sequence[str] = (), *, reads_statuses: bool = True
-    ) -> None:
+    def __init__(self, specs: Iterable[CallerSpec] = (), networks: Sequence[str] = ()) -> None:
         self._networks = networks
-        self._reads_statuses = reads_statuses
         self._specs = {scheme: spec for spec in specs for scheme in spec.schemes}
         self._made: dict[str, Caller] = {}
         self._checks = anyio.CapacityLimiter(CHECKS_MAX)
@@ -93,8 +90,6 @@ class Callers:
             response = await caller.post(call)
             answered, content = response[:2]
         except MpregError as error:
-            if isinstance(error, HandlerError) and not self._reads_statuses:
-                return HandlerError.code, b"", sendable(error.message), True
             is_refused = error.definite and isinstance(error, UnavailableError | OverloadedError | RequestTimeoutError)
             return error.code, _details(error).encode(), sendable(error.message), not is_refused
         except Exception as error:

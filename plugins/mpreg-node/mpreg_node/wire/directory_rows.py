@@ -56,7 +56,6 @@ class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc
     - `sample`: the id of one instance, which `hub` holds. It stands for the group where details cannot be fetched.
     - `reason`: what is wrong with that one, if none is healthy.
     - `labels`: what its instances have in common, in a breakdown. A dimension that is missing is not known yet.
-    - `is_opaque`: they are behind a node that is too old for breakdowns. They count as having no tags.
     - `load`, `tags`: what the healthy ones report, and the tags that all of those have.
     - `failed_node`: the node or hub whose failure is the `reason`.
     """
@@ -74,7 +73,7 @@ class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc
     lost: Count = 0
     reason: Annotated[str, Meta(max_length=REASON_CHARACTERS_MAX)] = ""
     labels: Labels = ()
-    is_opaque: bool = False
+    unused: bool = False  # keeps the places of the later fields
     load: MeanLoad = ()
     tags: Tags = ()
     failed_node: Name = ""
@@ -147,14 +146,10 @@ def merged(groups: Iterable[InstanceGroup]) -> Groups:
 
 def by_labels(groups: Iterable[InstanceGroup], combine: Callable[[Iterable[InstanceGroup]], Groups]) -> Groups:
     """Apply `merged` or `outline` to each set of groups with equal labels."""
-    alike: dict[tuple[Labels, bool], list[InstanceGroup]] = {}
+    alike: dict[Labels, list[InstanceGroup]] = {}
     for group in groups:
-        alike.setdefault((group.labels, group.is_opaque), []).append(group)
-    return tuple(
-        structs.replace(group, labels=labels, is_opaque=is_opaque)
-        for (labels, is_opaque), parts in alike.items()
-        for group in combine(parts)
-    )
+        alike.setdefault(group.labels, []).append(group)
+    return tuple(structs.replace(group, labels=labels) for labels, parts in alike.items() for group in combine(parts))
 
 
 def identity(instance: str, node: str) -> str:
@@ -214,7 +209,7 @@ def down(
     capacity = group.capacity if degraded or unhealthy or ejected else 0.0
     return InstanceGroup(
         group.region, 0, capacity, 0.0, group.sample, group.hub, group.zone,
-        degraded, unhealthy, ejected, lost, reason[:REASON_CHARACTERS_MAX], group.labels, group.is_opaque,
+        degraded, unhealthy, ejected, lost, reason[:REASON_CHARACTERS_MAX], group.labels,
         failed_node=failed_node,
     )  # fmt: skip
 

@@ -1,7 +1,7 @@
 """A registration as two rows of a table, so that a change of its health does not send its tags and checks again.
 
 The first row is a `Cluster` without defaults, with the fields of `Header`. The second has the `Details`, if there are
-any. Hubs of 0.2.0 get only the first, so it has the tags of a registration that they could take over.
+any. A registration with few and short tags, and without checks or an owner, has only the first.
 """
 
 from collections.abc import Collection, Mapping
@@ -15,9 +15,6 @@ from mpreg_client.wire.instance_checks import check_instance
 from mpreg_core.api.clusters import Cluster, ClusterStatus, HealthCheck
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.limits import TAG_BYTES_MAX, TAGS_MAX
-
-SINCE_PROTOCOL = 7
-"""The version of `CORE_PROTOCOL` from which hubs know `Cluster.owner`, `Cluster.checks` and `Details`."""
 
 VERSION_MAX = 1 << 62
 """A registration's version is its time in ms by the wall clock, but above that of each earlier one that is known."""
@@ -52,8 +49,8 @@ _LOCAL = ("hub", "region", "checks")
 _FREQUENT = ("load", "check_error")
 
 
-def has_details(instance: Cluster) -> bool:
-    """True if a hub of 0.2.0 would refuse the registration, or drop a part of it."""
+def _has_details(instance: Cluster) -> bool:
+    """True if a registration needs the second row."""
     sizes = (len(text.encode(errors="replace")) for tag in instance.tags.items() for text in tag)
     is_large = len(instance.tags) > TAGS_MAX or max(sizes, default=0) > TAG_BYTES_MAX
     return bool(instance.owner or instance.checks) or is_large
@@ -65,7 +62,7 @@ def encode_rows(instance: Cluster, version: int) -> tuple[bytes, bytes | None]:
     values = ((name, getattr(instance, name)) for name in Cluster.__struct_fields__ if name not in omitted)
     fields: dict[str, Any] = {name: value for name, value in values if value != getattr(_UNSET, name)}
     fields["version"] = version
-    if not has_details(instance):
+    if not _has_details(instance):
         return msgpack.encode(fields), None
     details = msgpack.encode(Details(fields.pop("tags", {}), tuple(it.definition() for it in instance.checks)))
     fields |= {"details": crc32(details), "statuses": [it.status for it in instance.checks]}

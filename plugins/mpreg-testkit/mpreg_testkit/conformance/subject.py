@@ -17,7 +17,6 @@ from mpreg_core import (
     Scope,
     StrategyFailed,
     Tier,
-    TransportSpec,
     ns,
 )
 from mpreg_node.features.state.decisions import DecisionMade, ReadReady
@@ -63,7 +62,7 @@ class Subject:
 
     def create(self, context: Any) -> Any:
         """Its machine."""
-        create: Any = self.spec.build if isinstance(self.spec, TransportSpec) else self.spec.create
+        create: Any = self.spec.create
         return create(context, self.options)
 
     def parts(self, watch: Watch | None = None) -> PoolBindings:

@@ -11,7 +11,7 @@ from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.errors import ForbiddenError, MpregError, UnauthenticatedError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, FrameError
-from mpreg_core.limits import CLIENTS_MAX, WIRE_VERSION
+from mpreg_core.limits import CLIENTS_MAX, PROTOCOL_VERSION, WIRE_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_node.features.clients.access import admit, require
 from mpreg_node.features.clients.session import ClientSession
@@ -63,7 +63,7 @@ def state(federation):
     [("127.0.0.1", True), ("127.8.8.8", True), ("::1", True), ("::1%lo", True), ("10.0.0.9", False), ("host", False)],
 )
 def test_without_authentication_only_programs_of_this_host_are_taken(state, host, is_taken):
-    hello = ClientHello("test", WIRE_VERSION)
+    hello = ClientHello("test", WIRE_VERSION, protocol=PROTOCOL_VERSION)
     if is_taken:
         assert admit(state, Endpoint(host, 1), hello, None, 0) == ANYBODY
     else:
@@ -74,13 +74,13 @@ def test_without_authentication_only_programs_of_this_host_are_taken(state, host
 @pytest.mark.parametrize(
     ("hello", "shown", "connected", "expected"),
     [
-        (ClientHello("", WIRE_VERSION), None, 0, BILL),
-        (ClientHello("test", WIRE_VERSION), NODE, 0, NODE),
-        (ClientHello("test", WIRE_VERSION, "a token"), NODE, 0, BILL),
-        (ClientHello("test", WIRE_VERSION), None, CLIENTS_MAX - 1, BILL),
-        (ClientHello("test", WIRE_VERSION), None, CLIENTS_MAX, "overloaded"),
-        (ClientHello("test", WIRE_VERSION + 1), None, 0, "wire"),
-        (ClientHello("another", WIRE_VERSION), None, 0, "federation"),
+        (ClientHello("", WIRE_VERSION, protocol=PROTOCOL_VERSION), None, 0, BILL),
+        (ClientHello("test", WIRE_VERSION, protocol=PROTOCOL_VERSION), NODE, 0, NODE),
+        (ClientHello("test", WIRE_VERSION, "a token", protocol=PROTOCOL_VERSION), NODE, 0, BILL),
+        (ClientHello("test", WIRE_VERSION, protocol=PROTOCOL_VERSION), None, CLIENTS_MAX - 1, BILL),
+        (ClientHello("test", WIRE_VERSION, protocol=PROTOCOL_VERSION), None, CLIENTS_MAX, "overloaded"),
+        (ClientHello("test", WIRE_VERSION + 1, protocol=PROTOCOL_VERSION), None, 0, "wire"),
+        (ClientHello("another", WIRE_VERSION, protocol=PROTOCOL_VERSION), None, 0, "federation"),
     ],
 )
 def test_a_client_is_who_its_token_says_and_without_one_who_its_certificate_says(

@@ -25,7 +25,13 @@ from mpreg_client.wire.frames import (
 from mpreg_core.api.identity import Identity
 from mpreg_core.errors import InvalidInputError, UnauthenticatedError
 from mpreg_core.frames.codec import decode_frame
-from mpreg_core.limits import CLIENT_SUBSCRIPTIONS_MAX, FRAME_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.limits import (
+    CLIENT_SUBSCRIPTIONS_MAX,
+    FRAME_BYTES_MAX,
+    PROTOCOL_VERSION,
+    REQUEST_BYTES_MAX,
+    REQUEST_TIMEOUT_S_MAX,
+)
 from mpreg_core.names import PARTS, Endpoint
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.clients import services as client_services
@@ -64,8 +70,9 @@ def test_who_did_not_say_hello_is_told_so_and_counted(hub, message):
     ("source", "hello", "code"),
     [
         (FAR, HELLO, "forbidden"),
-        (ME, ClientHello("another", 1), "federation"),
-        (ME, ClientHello("test", 99), "wire"),
+        (ME, ClientHello("another", 1, protocol=PROTOCOL_VERSION), "federation"),
+        (ME, ClientHello("test", 99, protocol=PROTOCOL_VERSION), "wire"),
+        (ME, ClientHello("test", 1, has_metadata=True), "wire"),  # without the offer of 0.5.0
     ],
 )
 def test_a_hello_may_be_refused_with_the_reason(hub, source, hello, code):
@@ -107,7 +114,7 @@ def guarded(hub):
 
 
 def hello(token):
-    return ClientHello("test", 1, token)
+    return ClientHello("test", 1, token, protocol=PROTOCOL_VERSION)
 
 
 @pytest.mark.slow_except_first

@@ -1,9 +1,7 @@
 """What members say of their subscribers, and messages that come straight: the newest word counts, and each one once.
 
-All members here count as nodes without tables, so they tell each other by records.
+No table arrives here, so the hub routes by the records of its members.
 """
-
-from functools import partial
 
 import pytest
 from fleets import formed
@@ -12,11 +10,11 @@ from msgspec.structs import replace
 from played import HELLO, ME
 
 from mpreg_client.wire.frames import Delivery, Publish, Subscribe
-from mpreg_core.contracts.events import Occurrence, PoolLeft, Published
+from mpreg_core.contracts.events import Occurrence, Published
 from mpreg_core.frames.codec import MessageDecoder, decode_frame
 from mpreg_core.limits import MESSAGE_BYTES_MAX, REAP_AFTER_NS
-from mpreg_core.units import NEVER_NS, NS_PER_MS
-from mpreg_node.features.messages import messages, propagation
+from mpreg_core.units import NS_PER_MS
+from mpreg_node.features.messages import messages
 from mpreg_node.features.messages.fanout import TOPICS_REMEMBERED_MAX
 from mpreg_node.features.messages.messages import FRESH_NS
 from mpreg_node.features.messages.propagation import ANNOUNCE_DELAY_NS
@@ -40,8 +38,8 @@ LIFE = 1_700_050_000_000
 
 @pytest.fixture(autouse=True)
 def _without_tables(monkeypatch):
-    for module in (propagation, tables):
-        monkeypatch.setattr(module, "has_tables", lambda member: False)
+    monkeypatch.setattr(tables.Table, "_is_subscriber", lambda *_: False)
+    monkeypatch.setattr(tables.Table, "on_member", lambda *_: None)
 
 
 def says(desk, node, life, sequence, *patterns):
@@ -51,6 +49,10 @@ def says(desk, node, life, sequence, *patterns):
         core.state.stacks[POOL], notice_item(INTEREST, InterestRecord(node, LIFE + life, sequence, patterns), 0)
     )
     core.finish()
+
+
+def told_above(desk):
+    return set(desk.core.messages.fanout.propagation.table.exported("regional"))
 
 
 def wanting(desk, topic):
@@ -212,77 +214,38 @@ def test_a_message_of_this_node_that_comes_back_is_not_shown_again(desk):
     assert comes(desk, MessageRecord(id, "t", b"1", "l-us-1")) == []
 
 
-@pytest.fixture
-def told(desk):
-    """What the hub tells its pools of the wishes behind it: (pool, patterns)."""
-    said = []
-
-    def publish(item, stack):
-        said.append((stack.pool, decode_interests(item.payload).patterns))
-        stack.items.put(item)
-
-    for stack in desk.core.state.stacks.values():
-        stack.publish = partial(publish, stack=stack)
-    return said
-
-
-def tells(desk, told):
-    """What is told when it is due."""
-    told.clear()
-    desk.core.step(desk.core.messages.fanout.propagation.due_ns)
-    desk.core.messages.fanout.propagation.on_deadline()
-    desk.core.finish()
-    return told
-
-
 @pytest.mark.slow
-def test_subscriptions_that_follow_each_other_do_not_put_off_that_the_pools_hear_of_them(desk, told):
+def test_subscriptions_that_follow_each_other_do_not_put_off_that_the_pools_hear_of_them(desk):
     core, begun_ns = desk.core, desk.now_ns
     for number in range(3):
         core.step(begun_ns + number)
-        token = core.messages.subscribe(f"t{number}")
+        core.messages.subscribe(f"t{number}")
     assert core.messages.fanout.propagation.due_ns == begun_ns + ANNOUNCE_DELAY_NS
-    patterns = ("t0", "t1", "t2")
-    assert tells(desk, told) == [(POOL, patterns), ("regional:us", patterns)]
-    core.messages.unsubscribe(token)
-    core.messages.subscribe("t2")
-    assert tells(desk, told) == [], "nothing changed"
-    assert core.messages.fanout.propagation.due_ns == NEVER_NS
+    assert told_above(desk) == {"t0", "t1", "t2"}
 
 
 @pytest.mark.slow
-def test_what_is_wanted_in_one_pool_is_told_in_the_other_until_the_member_is_gone(desk, told):
+def test_what_is_wanted_in_one_pool_is_told_in_the_other_until_the_member_is_gone(desk):
     core = desk.core
     says(desk, "a", 1, 1, "below")
-    assert tells(desk, told) == [("regional:us", ("below",))]
+    assert told_above(desk) == {"below"}
     stack = core.state.stacks[POOL]
     stack.take(replace(stack.table.member("a"), status="failed"), "test", spread=False, is_proven=True)
     core.finish()
-    assert tells(desk, told) == [("regional:us", ())]
-
-
-@pytest.mark.slow
-def test_a_hub_that_leaves_the_pool_above_takes_back_what_was_wanted_there(desk, told):
-    core, upper = desk.core, desk.core.state.stacks["regional:us"]
-    core.messages.fanout.propagation.items[INTEREST].take(
-        upper, notice_item(INTEREST, InterestRecord("r-us", LIFE, 1, ("above",)), 0)
-    )
-    assert tells(desk, told) == [(POOL, ("above",))]
-    core.state.set_stacks([stack for stack in core.state.lowest_first() if stack is not upper])
-    core.state.emit(upper, PoolLeft("the hub has gone"))
-    core.finish()
-    assert tells(desk, told) == [(POOL, ())]
+    assert told_above(desk) == set()
 
 
 def test_a_node_corrects_whoever_says_that_nothing_is_wanted_there(federation):
-    """Whatever the number of the false record is."""
-    fed = formed(federation, regions=("us",), hubs=1)
-    node, hub = (fed.world.nodes[name].core for name in ("c-us-1-1", "l-us-1"))
+    """Whatever the number of the false record is. Without their hub, the leaves route by records."""
+    fed = formed(federation, regions=("us",), hubs=1, clusters=2)
+    node, peer = (fed.world.nodes[name].core for name in ("c-us-1-1", "c-us-1-2"))
     fed.world.command("c-us-1-1", lambda core: core.messages.subscribe("t"))
+    fed.world.crash("l-us-1")
+    fed.world.run(20)
+    assert peer.messages.fanout.receivers("t") == 1
     false = notice_item(INTEREST, InterestRecord("c-us-1-1", node.state.settings.started_ms, 1_000), 0)
-    fed.world.run(1)
-    hub.messages.fanout.propagation.items[INTEREST].take(hub.state.own_pool(), false)
-    assert hub.messages.fanout.receivers("t") == 0
-    fed.world.command("l-us-1", lambda core: core.state.own_pool().publish(false))
+    peer.messages.fanout.propagation.items[INTEREST].take(peer.state.own_pool(), false)
+    assert peer.messages.fanout.receivers("t") == 0
+    fed.world.command("c-us-1-2", lambda core: core.state.own_pool().publish(false))
     fed.world.run(3)
-    assert hub.messages.fanout.receivers("t") == 1
+    assert peer.messages.fanout.receivers("t") == 1

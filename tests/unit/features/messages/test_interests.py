@@ -30,23 +30,21 @@ def subscribed(wishes):
 @pytest.mark.slow
 @pytest.mark.parametrize("named", [0, 64], ids=["as a filter", "by name"])
 @settings(max_examples=30)
-@given(here=subscribers, beyond=subscribers)
-def test_whoever_hears_a_record_knows_who_wants_a_topic(named, here, beyond):
+@given(here=subscribers)
+def test_whoever_hears_a_record_knows_who_wants_a_topic(named, here):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(interests, "INTEREST_PATTERNS_MAX", named)
-        heard = record_of("far", 1, 1, beyond, b"")
-        told = [*here, *heard.groups, *((pattern, "") for pattern in heard.patterns)]
-        rows = MemberInterests(record_of("n", 1, 1, told, heard.bits)).rows
+        rows = MemberInterests(record_of("n", 1, 1, here)).rows
     routes = Routes()
     routes.apply("n", rows, rows)
     for topic in TOPICS:
-        wanted = {queue for pattern, queue in here + beyond if matches(pattern, topic)}
+        wanted = {queue for pattern, queue in here if matches(pattern, topic)}
         assert {queue for queue, _ in routes.groups(topic)} == wanted - {""}
         if named:
             assert bool(routes.wanting(topic, "")) == ("" in wanted)
         else:
             assert routes.wanting(topic, "") or "" not in wanted, "a filter may say yes too often, but never no"
-    if not any(pattern.startswith(("*", "#")) for pattern, _ in here + beyond):
+    if not any(pattern.startswith(("*", "#")) for pattern, _ in here):
         assert not routes.wanting("nobody.wants", "")
 
 
@@ -113,7 +111,7 @@ def test_the_members_of_a_group_take_turns_and_only_with_topics_that_they_want()
 
 def test_a_record_names_so_many_groups_and_no_more():
     local, _ = subscribed([("a", f"q{number:03}") for number in range(INTEREST_GROUPS_MAX + 1)])
-    assert len(record_of("n", 1, 1, local.interests(), b"").groups) == INTEREST_GROUPS_MAX
+    assert len(record_of("n", 1, 1, local.interests()).groups) == INTEREST_GROUPS_MAX
 
 
 @pytest.mark.parametrize(

@@ -193,7 +193,7 @@ def test_a_group_is_wanted_until_its_last_member_is_gone(fed):
 def test_a_filter_stands_for_many_patterns_and_lets_few_others_pass():
     rng = Random(1)
     patterns = [f"orders.{rng.randrange(10**6)}.{n % 7}" + rng.choice(("", ".*", ".#")) for n in range(5_000)]
-    record = record_of("n", 1, 1, [(pattern, "") for pattern in patterns], b"")
+    record = record_of("n", 1, 1, [(pattern, "") for pattern in patterns])
     assert record.patterns == ()
     filter_ = Filter(record.bits)
     for pattern in patterns[:500]:
@@ -204,12 +204,10 @@ def test_a_filter_stands_for_many_patterns_and_lets_few_others_pass():
     assert sum(map(filter_.may_want, strangers)) / len(strangers) < 0.03
 
 
-def test_few_patterns_are_named_and_filters_of_others_are_merged():
+def test_few_patterns_are_named_and_more_go_into_a_filter():
     interests = [(f"p{number}", "") for number in range(INTEREST_PATTERNS_MAX)]
-    assert len(record_of("n", 1, 1, interests, b"").patterns) == INTEREST_PATTERNS_MAX
-    beyond = Filter()
-    beyond.want("far.#")
-    merged = record_of("n", 1, 1, interests, beyond.content())
+    assert len(record_of("n", 1, 1, interests).patterns) == INTEREST_PATTERNS_MAX
+    merged = record_of("n", 1, 1, [*interests, ("far.#", "")])
     assert Filter(merged.bits).may_want("far.away")
     assert Filter(merged.bits).may_want("p3")
     assert not Filter(merged.bits).may_want("near")

@@ -86,7 +86,7 @@ def test_a_dead_node_has_no_closed_ports(fed):
 
 
 def set_uncorrected(fed, seconds):
-    """As at a node that started with a wrong clock among nodes of an older release, which tell it no time."""
+    """As at a node that started with a wrong clock and has no peer to tell it the time."""
     core = fed.world.nodes["c-us-1-2"].core
     core.clock._peers = list
     core.state.wall_offset_ns += round(seconds * 1e9)

@@ -40,7 +40,7 @@ def reload(fed, nodes, service="pay", **how):
 def test_a_hub_with_other_roles_or_none_is_reported_until_its_reload(fed):
     ((key, what),) = reload(fed, [it for it in fed.hubs if it != "l-eu-2"]).items()
     assert key == ("different_roles", "regional:eu")
-    assert "l-eu-2 (none, or an earlier release); l-eu-1" in what
+    assert "l-eu-2 (none); l-eu-1" in what
     assert reload(fed, ["l-eu-2"], "other").keys() == {key}
     assert reload(fed, ["l-eu-2"]) == {}
     assert reload(fed, [it for it in fed.hubs if "-eu" in it], "other").keys() == {("different_roles", "global")}

@@ -2,12 +2,11 @@
 
 import pytest
 from fleets import formed
-from msgspec import msgpack
+from mpreg_node.features.operations.compat import NO_REGION_SCOPE
 from msgspec.structs import replace
 
 from mpreg_core import Address, Cluster
 from mpreg_node.features.operations.causes import Viewpoint, diagnose
-from mpreg_node.features.operations.compat import NO_REGION_SCOPE
 from mpreg_node.features.operations.finding import OTHER_SERVICES, Finding
 from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.wire.hub_summary import HubSummary
@@ -78,14 +77,9 @@ def test_a_summary_of_further_services_explains_no_other_summary():
     assert [symptoms for _, _, symptoms in of(OTHER_SERVICES)] == [[], []]
 
 
-def as_of_an_earlier_release(finding):
-    return msgpack.decode(msgpack.encode(msgpack.decode(msgpack.encode(finding))[:8]), type=Finding)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["shop", "service", "healthy"])
-def test_a_dead_node_explains_the_services_that_it_served_whatever_its_name(federation, name, monkeypatch):
-    monkeypatch.setattr("mpreg_node.features.operations.services.service_findings.failed_node_in", lambda reason: "")
+def test_a_dead_node_explains_the_services_that_it_served_whatever_its_name(federation, name):
     fed = formed(federation, regions=("us",), hubs=1, clusters=3)
     fed.add(name, "cluster", "us", "l-us-1")
     shop = Cluster(id="shop-1", services=("shop",), endpoints=("http://127.0.0.1/shop",), status="unhealthy")
@@ -97,7 +91,7 @@ def test_a_dead_node_explains_the_services_that_it_served_whatever_its_name(fede
     fed.world.run(20)
     known = fed.world.nodes["g"].core.plugin_features["operations"].findings.known()
     known = [it for it in known if it.kind != "quorum_at_risk"]
-    for findings in (known, [replace(it, what="") for it in known], list(map(as_of_an_earlier_release, known))):
+    for findings in (known, [replace(it, what="") for it in known]):
         found = {(it.kind, it.where): [each.where for each in below] for it, below in diagnose(findings, (), SEEN)}
         assert found == {("dead_node", name): ["pay"], ("no_healthy_instance", "shop"): []}
 

@@ -1,13 +1,11 @@
 """What a hub tells its callers and its neighbours about single attempts, with both played by the test."""
 
 import pytest
-from msgspec import structs
-from played import HELLO, ME
+from played import ME
 from played_requests import SERVERS, RequestHub, attempts_in
 
 from mpreg_client.wire.error_details import ErrorDetails
 from mpreg_client.wire.frames import Answer, Call, CancelRequest, ClientRequest, Done, Handled, InstanceScope, Offer
-from mpreg_core.api.headers import encode_headers
 from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.events import BreakerChanged
 from mpreg_core.units import NS_PER_MS
@@ -16,7 +14,6 @@ from mpreg_node.access.enforcement import Access
 from mpreg_node.features.operations.services.overloaded_services import overload_metrics
 from mpreg_node.features.requests.capacity.limiter import RETRY_AFTER_MS_MIN
 from mpreg_node.features.requests.health.breakers import SKIPPED_TURNS
-from mpreg_node.features.requests.lifecycle import dispatcher
 from mpreg_node.features.requests.lifecycle.frames import Hop, ReplyFrame, RequestFrame
 from mpreg_node.kernel.actions import Invoke
 
@@ -44,14 +41,12 @@ def test_a_caller_gets_the_retry_after_of_an_instance_that_declines_or_else_an_e
     assert (answer.code, answer.retry_after_ms) == ("overloaded", told_ms)
 
 
-@pytest.mark.parametrize(("has_metadata", "told"), [(True, ("overloaded", 700)), (False, ("handler_failed", 0))])
-def test_an_older_client_gets_the_status_429_of_an_application_as_a_handlers_error(hub, has_metadata, told):
-    hub.says(ME, structs.replace(HELLO, has_metadata=has_metadata))
+def test_a_client_gets_the_status_429_of_an_application_as_overloaded(hub):
     ((node, frame),) = asks(hub, "pay", target="a")
     details = ErrorDetails(status=429).encode()
     reply = ReplyFrame(frame.id, "overloaded", details, node.host, frame.path, "429", True, 700)
     answer = answer_in(hub.is_asked(node.host, reply))
-    assert (answer.code, answer.retry_after_ms) == told
+    assert (answer.code, answer.retry_after_ms) == ("overloaded", 700)
 
 
 def test_the_error_of_a_handler_gets_no_suggestion_of_another_name(hub):
@@ -150,14 +145,6 @@ def test_a_program_that_withdraws_a_service_gets_the_requests_that_wait_for_it(h
 def test_the_scope_of_a_shortcut_holds_only_at_its_own_hub(hub, hub_of_scope, attempt):
     done = asks(hub, "pay", scope=InstanceScope(hub_of_scope, is_here=True))
     assert [type(it) for _, it in attempts_in(done)] == [attempt]
-
-
-@pytest.mark.parametrize(("name", "is_sent"), [("tenant", False), ("baggage", True)])
-def test_only_the_headers_of_a_trace_may_be_lost_at_an_older_node(hub, monkeypatch, name, is_sent):
-    monkeypatch.setattr(dispatcher, "has_metadata", lambda member: False)
-    done = asks(hub, "pay", target="a", headers=encode_headers({name: "x=1"}))
-    assert bool(attempts_in(done)) == is_sent
-    assert is_sent or "has no headers" in answer_in(done).message
 
 
 def test_a_hub_measures_the_traffic_of_its_own_instances_only(hub):

@@ -7,13 +7,12 @@ import trial_balancers
 from msgspec import structs
 
 from mpreg_balancer_nearest.machine import NearestBalancer
-from mpreg_core import BODY, PARTS, ConflictError, InvalidInputError, StrategyFailed, ns
+from mpreg_core import BODY, PARTS, InvalidInputError, StrategyFailed, ns
 from mpreg_node import NodeConfig
 from mpreg_node.assembly import parts_of
 from mpreg_node.config.load import read_config
 from mpreg_node.features.requests.balancing.guard import RETIRE_AFTER
 from mpreg_node.features.swap.record import Pick
-from mpreg_node.kernel import state
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.resolve import resolve
 from mpreg_testkit import FakeCandidate, FakeRequest, Fleet
@@ -188,20 +187,10 @@ def test_a_swap_reaches_all_members_and_survives_other_swaps_and_a_restart():
         ),
     )
     hub.world.run(3)
-    assert [*member.core.plugin_features["swap"].strategies("global").runs] == ["gossip"]  # release 0.3 reads this
+    assert [*member.core.plugin_features["swap"].strategies("global").runs] == ["gossip"]
     hub.world.crash("member")
     hub.world.start("member")
     assert member.core.balancers.at_work()[-1].strategy == "last"
     hub.world.run(5)
     assert hub.swap(Pick("nearest")).done
     assert hub.choose() is NEAR
-
-
-def test_a_pool_with_an_older_member_refuses_the_swap(monkeypatch):
-    monkeypatch.setattr(state, "CORE_PROTOCOL", structs.replace(state.CORE_PROTOCOL, wire_max=8))
-    hub = Hub()
-    hub.fleet.add("old", "regional", "region-1", "hub")
-    hub.world.run(3)
-    refusal = hub.swap(Pick("last"))
-    assert isinstance(refusal, ConflictError)
-    assert "old: its release has no balancers: upgrade it" in refusal.message

@@ -113,7 +113,7 @@ PLAYS = {
 }
 ELSEWHERE = {endings.NOT_SENT, endings.HUB_LOST, endings.NODE_STOPPED, endings.TOO_OLD}
 ELSEWHERE |= {endings.REFUSED, endings.NO_BALANCER}
-"""Others play these: `unit/client/test_definite.py`, `unit/api/test_departure.py`, `compat/test_headers.py` and
+"""Others play these: `unit/client/test_definite.py`, `unit/api/test_departure.py`, `runtime/test_callers.py` and
 `test_refusing_balancers.py`."""
 
 

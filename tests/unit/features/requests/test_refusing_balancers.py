@@ -8,7 +8,6 @@ from msgspec import structs
 from mpreg_client.wire.selectors import selector_of
 from mpreg_core import BalancerSpec, InvalidInputError, Principal, StrategyFailed
 from mpreg_core.api.headers import encode_headers
-from mpreg_node.kernel import state
 
 EU, NOWHERE = {"region": "eu"}, {"region": "ch"}
 
@@ -113,36 +112,6 @@ def test_a_held_request_does_not_switch_the_balancer_off_for_others(federation):
     _, eu = fed.place("l-us-1", "l-eu-1")
     assert not fed.request("l-us-1", NOWHERE).code
     assert [fed.request("l-us-1", EU).instance for _ in range(20)].count(eu) > 10
-
-
-@pytest.mark.slow
-def test_no_balancer_can_be_required_while_an_older_node_runs_anywhere(federation, monkeypatch):
-    def require(at):
-        policy = {"balancer": "strict", "require_balancer": at != "g"}  # an older node cannot read either value
-        fed.core(at).replication.put("mpreg.policy/pay", policy, "federation", None, None)
-
-    fed = Balanced(federation, "strict")
-    own_record = state.NodeState.own_record
-
-    def with_old_leaf(self, tier):
-        it, old = own_record(self, tier), structs.replace(state.CORE_PROTOCOL, wire_max=9)
-        speaks = tuple(old if each == state.CORE_PROTOCOL else each for each in it.speaks)
-        return structs.replace(it, speaks=speaks) if self.id == "old" else it
-
-    monkeypatch.setattr(state.NodeState, "own_record", with_old_leaf)
-    fed.fed.add("old", "cluster", "eu", "l-eu-2").handlers["pay"] = fed._handle
-    fed.world.run(5)
-    for at in ("c-1", "l-ap-1", "g", "l-eu-2"):
-        with pytest.raises(InvalidInputError, match=r"(old|eu.* or a node below it) is older"):
-            require(at)
-    fed.world.command("old", lambda core: core.registry.serve("pay"))
-    fed.core("g").replication.check_balancer = None  # as if the node had joined after the write
-    fed.put("mpreg.policy/pay", {"balancer": "strict", "require_balancer": True})
-    assert "old runs a release before 0.5" in fed.request("l-eu-2").message
-    assert "ignores the balancer that service pay requires" in fed.core("l-ap-1").balancers.problems()[0].what
-    fed.world.crash("old")
-    fed.world.run(20)
-    require("c-1")
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,7 @@ def test_a_hub_sums_up_what_is_below_it(world):
     assert (summary.tier, summary.region, summary.zone, summary.status) == ("regional", "us", "a", "alive")
     assert (summary.children, summary.capacity, summary.load) == (1, 4, 0.25)
     assert summary.ids == ("c-us-1-1", "l-us-1")
-    assert not summary.services.services, "only nodes of an older release need them there"
+    assert summary.has_counts
     assert summary.coordinates == world.nodes["r-us"].settings.coordinates
 
 
@@ -51,7 +51,7 @@ def test_the_ids_in_a_summary_are_the_first_of_a_bounded_number(world, monkeypat
 def test_it_tells_its_pool_of_the_hubs_above_without_what_is_below_them(world):
     known = hubs(world, "c-us-1-1", "local:l-us-1")
     assert set(known) == {"g", "r-us", "r-eu"}
-    assert (known["r-eu"].ids, known["r-eu"].services.ids) == ((), ())
+    assert (known["r-eu"].ids, known["r-eu"].has_counts) == ((), True)
 
 
 @pytest.mark.slow

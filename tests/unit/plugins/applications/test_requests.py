@@ -248,17 +248,6 @@ async def test_a_busy_application_is_overloaded(head, delay_s):
     assert (error.status, error.body, error.retry_after_s) == (int(head[:3]), 1, delay_s or 0)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("status", [b"429 X\r\nRetry-After: 7", b"404 X"])
-async def test_a_hub_can_treat_all_statuses_alike(status):
-    callers = Callers(mpreg_callers(), reads_statuses=False)
-    async with server(status) as (url, _):
-        invoke = Invoke("id-1", "orders", b'{"a":1}', ("a", "b"), clock.now_ns() + 30 * 10**9, url)
-        code, details, _, delivered = await callers.post(invoke)
-        await callers.close()
-    assert (code, details, delivered) == ("handler_failed", b"", True)
-
-
 async def test_the_application_learns_the_time_left_and_gets_nothing_after_it():
     async with server() as (url, received):
         await post(url, 20)

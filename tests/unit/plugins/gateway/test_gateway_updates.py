@@ -8,7 +8,6 @@ from real_nodes import until
 
 from mpreg_client.wire.services import GATEWAY_PICK
 from mpreg_core import UnavailableError
-from mpreg_node.api.catalog import instance_fetch
 from mpreg_node.features.requests.routing import hold_policy
 
 pytestmark = pytest.mark.anyio
@@ -113,13 +112,8 @@ async def test_a_reload_of_another_listener_keeps_the_requests_in_flight(site):
         assert (await client.read("GET")).status == 200
 
 
-async def test_a_hub_of_an_older_release_is_named(site, monkeypatch, caplog):
+async def test_a_hub_without_the_plugin_is_named(site):
     async with site("direct") as it:
-        monkeypatch.setattr(instance_fetch, "has_tables", lambda member: False)
         with it.hub.api.step() as core:
             del core.itself.requests.dispatcher.intercepted[GATEWAY_PICK]
-        for _ in range(2):
-            (found,) = await it.gateway.api.services("web")
-            assert [each.output for each in found.instances] == ["g runs an older release, which reports no endpoints"]
-        assert [getattr(each, "event", "") for each in caplog.records].count("EndpointsUnknown") == 1
-        assert b"g runs an older release" in (await it.ask()).body
+        assert b"g lacks the plugin gateway" in (await it.ask()).body

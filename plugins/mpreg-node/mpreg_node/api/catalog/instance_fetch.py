@@ -5,7 +5,6 @@ in the directory, and each of these queries the members below it. Responses are 
 directory changes.
 """
 
-import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
@@ -20,7 +19,6 @@ from msgspec import Meta, Struct, field, msgpack, structs
 from mpreg_client.wire.catalog import Part, PartCall, fetch
 from mpreg_client.wire.services import CATALOG_GATHER, to_json
 from mpreg_core.api.catalog import Instance
-from mpreg_core.contracts.members import Member
 from mpreg_core.errors import MpregError, UnavailableError, did_you_mean
 from mpreg_core.frames.numbers import Seconds
 from mpreg_core.ids import NodeId
@@ -37,14 +35,10 @@ from mpreg_node.api.catalog.discovery import (
     with_id,
 )
 from mpreg_node.api.commands import Commands
-from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.directory import Advertisement
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.runtime import clock
-
-logger = logging.getLogger("mpreg.node")
-
 
 TIMEOUT_S = 3.0
 LEFT_FOR_NEXT = 0.7
@@ -128,7 +122,6 @@ class InstanceFetcher:
         self._commands = commands
         self._cache: OrderedDict[tuple[NodeId, GatherCall], Cached] = OrderedDict()
         self._responses: BoundedCache[str, bytes] = BoundedCache(CACHED_MAX, PARTS_BYTES_MAX)
-        self._older_hubs: set[NodeId] = set()  # those that were logged
 
     def clear(self) -> None:
         """Drop the cached responses, so that the next query reaches the other nodes."""
@@ -190,7 +183,7 @@ class InstanceFetcher:
         state, directory = self._core.state, self._core.directory
         members = [(stack, member) for stack, member, _ in directory.holders(name)]
         members = members or [(stack, member) for stack, member, _, _ in lost_elsewhere(self._core)]
-        return {it.id for stack, it in members if has_tables(it) and (not only_below or stack.tier == state.lower)}
+        return {it.id for stack, it in members if not only_below or stack.tier == state.lower}
 
     def _with_owned(self, found: Gathered, call: GatherCall) -> Gathered:
         """Add the applications that this node's hub would report for it."""
@@ -260,7 +253,7 @@ class InstanceFetcher:
         limiter: anyio.CapacityLimiter,
     ) -> None:
         member, answer = next(iter(offers.values())).member, None
-        is_asked = member.status != "failed" and has_tables(member)
+        is_asked = member.status != "failed"
         if is_asked:
             async with limiter:
                 asked = GatherCall(below=tuple(offers), timeout=call.timeout)
@@ -271,27 +264,14 @@ class InstanceFetcher:
                 for group, instance in samples(service, offer, is_reached=not is_asked):
                     is_listed = group.instances or (member.tier == "cluster" and member.status == "failed")
                     (answer.instances if is_listed else answer.lost).append(instance)
-            if not has_tables(member) and member.tier != "cluster":
-                answer.instances = [self._without_endpoints(member, it) for it in answer.instances]
         self._add(found, name, answer)
-
-    def _without_endpoints(self, hub: Member, instance: Instance) -> Instance:
-        """Say why an application behind a hub of an older release has no endpoints, and log that once for each hub."""
-        if instance.kind != "application" or instance.output:
-            return instance
-        why = f"{hub.id} runs an older release, which reports no endpoints"
-        if hub.id not in self._older_hubs:
-            self._older_hubs.add(hub.id)
-            text = "%s: listeners and Prometheus lack its applications, such as %s; upgrade it"
-            logger.warning(text, why, instance.id, extra={"event": "EndpointsUnknown"})
-        return structs.replace(instance, output=why)
 
     async def _add_id(self, found: Gathered, call: GatherCall, *, only_below: bool) -> None:
         core, name = self._core, call.name
         for service in dict.fromkeys(service for service, _ in core.directory.instances.named(name)):
             found.instances += (it for it in instances_here(core, service) if it.id == name)
         for stack, member, _ in core.directory.holders(name):
-            if has_tables(member) and (not only_below or stack.tier == core.state.lower):
+            if not only_below or stack.tier == core.state.lower:
                 answer = await self._query(member.id, GatherCall(name, below=(name,), timeout=call.timeout), None)
                 self._add(found, member.id, answer or Gathered(unreachable=[member.id]))
 

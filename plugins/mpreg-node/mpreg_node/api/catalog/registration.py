@@ -14,7 +14,6 @@ from mpreg_client.wire.windows import LEAD_MS_MAX, STAMPS_PER_MS, LateWriteError
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import (
     ConflictError,
-    InvalidInputError,
     MpregError,
     NoRouteError,
     NotFoundError,
@@ -27,13 +26,10 @@ from mpreg_node.api.access.registration_access import RegistrationAccess
 from mpreg_node.api.catalog.discovery import lost_elsewhere
 from mpreg_node.api.catalog.instance_fetch import GatherCall, InstanceFetcher
 from mpreg_node.api.commands import Commands
-from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.health import maintenance_of
 from mpreg_node.features.shared.journaled_store import REGISTRATIONS_JOURNAL
-from mpreg_node.kernel.state import has_protocol
 from mpreg_node.runtime.driver import Driver
-from mpreg_node.wire.registration_rows import SINCE_PROTOCOL, has_details
 
 TAKEOVER_S = 4.0
 """Time that a call waits for another hub to take over, if that of its instance has just failed."""
@@ -134,7 +130,6 @@ class Registrations:
         check_instance(instance)
         maintenance = None
         if self._core.state.settings.tier == "cluster":
-            self._check_hub_release(instance)
             if not instance.owner:
                 return await self._at_parent(ClustersCall("register", instance), Cluster)
             if instance.id not in self._core.registrations.owned:
@@ -168,12 +163,6 @@ class Registrations:
         with anyio.move_on_after(MIRRORED_S):
             while not (self._core.owners.is_confirmed() or self._core.uplink.is_suspect()):
                 await anyio.sleep(MIRRORED_LOOK_S)
-
-    def _check_hub_release(self, instance: Cluster) -> None:
-        hub = self._core.state.member(self._core.state.parent or "")
-        if hub is not None and not has_protocol(hub, SINCE_PROTOCOL) and has_details(instance):
-            message = f"an owner, checks and large tags need a hub newer than 0.2.0; upgrade {hub.id}"
-            raise InvalidInputError(message, where=f"cluster {instance.id}")
 
     async def _ask_for_room(self, instance: Cluster) -> Admission:
         """Raise if the hub would not list an instance of this node. A hub that does not respond refuses nothing."""
@@ -320,13 +309,13 @@ class Registrations:
     async def _holder(self, instance_id: ClusterId, refused: Collection[NodeId]) -> NodeId | None:
         """Return another hub that has the instance, preferably one that neither drains nor has `refused` the call.
 
-        A regional hub names only one of the hubs below it that have an instance. One of an older release names none.
+        A regional hub names only one of the hubs below it that have an instance.
         """
         core = self._core
         holders = [
             (holder.node in refused, member.draining, holder.node)
             for _, member, holder in core.directory.holders(instance_id)
-            if holder.kind == "application" and (has_tables(member) or member.tier == "local")
+            if holder.kind == "application"
         ]
         is_unknown = not holders and core.state.upper != "global" and not core.takeover.is_orphan(instance_id)
         if is_unknown or (holders and min(holders)[0]):

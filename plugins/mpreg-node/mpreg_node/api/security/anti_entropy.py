@@ -44,9 +44,9 @@ class AntiEntropy:
             if run not in neighbours:
                 scope.cancel()
         for run, member in neighbours.items():
-            if run not in self._running and self._is_behind(*run) and (node := known_node(member)).has_record:
+            if run not in self._running and self._is_behind(*run):
                 self._running[run] = anyio.CancelScope()
-                tasks.start_soon(self._sync, node)
+                tasks.start_soon(self._sync, known_node(member))
 
     async def on_sync(self, peer: Peer, call: Sync) -> SecurityRecord:
         """Merge a neighbour's record, and return this one, or an empty one if they are the same."""

@@ -212,11 +212,7 @@ class Changes:
                     why = why or f"its {' and '.join(parts)} differ from those of {whose}: compare their files"
                 if needs_disks and not response.is_durable:
                     why = why or "it has no node.data_dir, so it could not rejoin after a restart: rotate by files"
-            nodes.append(
-                NodeProgress(
-                    name, "away" if node.has_record and not node.is_present else "behind" if why else "followed", why
-                )
-            )
+            nodes.append(NodeProgress(name, "away" if not node.is_present else "behind" if why else "followed", why))
         return Progress(nodes)
 
 

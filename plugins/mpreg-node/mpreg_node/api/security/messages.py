@@ -30,7 +30,7 @@ Call: TypeAlias = Sync | Follow | Renew
 
 
 class KnownNode(Struct, frozen=True, array_like=True):
-    """A node as a hub knows it. `has_record` is false for a release before 0.4.
+    """A node as a hub knows it.
 
     Of a node below an unreachable hub, only the id is known. Its `region` is empty.
     """
@@ -42,7 +42,6 @@ class KnownNode(Struct, frozen=True, array_like=True):
     stands_by_for: NodeId = ""
     is_present: bool = False
     started_ms: int = 0
-    has_record: bool = True
 
 
 class Followed(Struct, frozen=True):

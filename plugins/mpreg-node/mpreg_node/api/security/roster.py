@@ -15,16 +15,11 @@ from mpreg_node.api.security.messages import Follow, Followed, KnownNode
 from mpreg_node.api.security.placement import default_address
 from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.tunnel import Peer, Tunnel
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.security.record import SecurityRecord
 
 CALLS_MAX = 16
 """Calls in flight. Further ones wait."""
-
-RECORD_PROTOCOL = 9
-"""The version of the core protocol from which nodes have a security record."""
-
-TOO_OLD = "it runs a release before 0.4: update it, or change its files"
 
 
 class Visit(NamedTuple):
@@ -44,7 +39,6 @@ def known_node(member: Member) -> KnownNode:
         member.stands_by_for or "",
         is_present=member.status in ("alive", "suspect"),
         started_ms=member.started_ms,
-        has_record=has_protocol(member, RECORD_PROTOCOL),
     )
 
 
@@ -78,8 +72,8 @@ async def visit_all(state: NodeState, replica: Replica, tunnel: Tunnel, removes:
     def learn(nodes: Iterable[KnownNode]) -> None:
         for node in nodes:
             if node.id not in found or _rank(node) > _rank(found[node.id].node):
-                found[node.id] = Visit(node, error="" if node.has_record else TOO_OLD)
-                if node.is_present and node.has_record and not replica.record.is_removed(node.id, node.started_ms):
+                found[node.id] = Visit(node)
+                if node.is_present and not replica.record.is_removed(node.id, node.started_ms):
                     tasks.start_soon(visit, node)
 
     async def visit(node: KnownNode) -> None:

@@ -27,7 +27,7 @@ from msgspec import Struct, structs
 
 from mpreg_client.wire.services import DECIDED, STAMPED, UNORDERED, Rank, Seen
 from mpreg_core.api.state import Scope
-from mpreg_core.errors import MpregError, NotFoundError, ProtocolError, UnavailableError
+from mpreg_core.errors import MpregError, ProtocolError, UnavailableError
 from mpreg_core.ids import NodeId
 from mpreg_core.toolbox import BYTES_PER_S_MIN, OFFERED_MAX
 from mpreg_core.units import ns
@@ -101,7 +101,7 @@ class VersionsCall(Struct, omit_defaults=True):
 class VersionsAnswer(Struct, omit_defaults=True):
     """The first of those versions by key, in Base64; none unless the digest `differs`. See `Proof` for the rest.
 
-    `restored` is the epoch of the last restore if the sender has all its keys, or else 0. Older releases send none.
+    `restored` is the epoch of the last restore if the sender has all its keys, or else 0.
     """
 
     life: str
@@ -235,8 +235,6 @@ class CatchUp:
                     async with turn:
                         await self._read_at(node, span, beside=stack)
                 answers[node] = answer
-            except NotFoundError:  # of an older release: gossip is all that there is
-                answers[node] = VersionsAnswer("", has_majority=True, has_decisions=True)
             except MpregError:
                 pass
 

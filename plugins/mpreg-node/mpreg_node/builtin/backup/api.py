@@ -39,7 +39,7 @@ STATELESS = "mpreg.backup.stateless"
 """Internal service: None if this node's engine has a pool's state, or else whether it has received a part of that."""
 
 UNABLE = "unable"
-"""Instead of a reason, if a member has no part in restores, because it runs an older version or lacks this plugin."""
+"""Instead of a reason, if a member has no part in restores, because it lacks this plugin."""
 
 ASK_S = 5.0
 ASKED_MAX = 3
@@ -280,16 +280,10 @@ class BackupApi:
             restores = self._backup.restores(pool) if self._backup.lacks_restored_keys(pool) else {}
         ours = await self._digest(pool)
         with suppress(MpregError), anyio.move_on_after(ASK_S / 2):
-            if restores and await self._complete_digest_at(request.caller, pool) == ours:
+            if restores and await self._ask(request.caller, COMPLETE, pool) == ours:
                 with self._access.step():
                     self._backup.complete(restores)
         return ours
-
-    async def _complete_digest_at(self, member: NodeId, pool: PoolId) -> Any:
-        try:
-            return await self._ask(member, COMPLETE, pool)
-        except NotFoundError:  # a member of an older release counts as complete
-            return await self._ask(member, CONTENT, pool)
 
     async def _on_complete_digest_request(self, request: Request) -> Json:
         with self._access.step():

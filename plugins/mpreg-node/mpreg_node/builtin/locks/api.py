@@ -80,7 +80,7 @@ class LocksApi:
             except ConflictError, NoQuorumError, NotFoundError:
                 raise
             except MpregError:
-                pass  # the owner is lost, or of an older release: this node can do the same
+                pass  # the owner is lost: this node can do the same
         return await self._take(call)
 
     async def release(self, call: StateCall, remove: Callable[[], Awaitable[object]]) -> None:

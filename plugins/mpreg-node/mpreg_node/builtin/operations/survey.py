@@ -1,7 +1,7 @@
 """Collects the layout of the federation on demand, with one query to each hub. Leaves are not asked.
 
-The node asks the hubs that it knows, and then those that the answers name. So a hub of an older release hides only its
-own part.
+The node asks the hubs that it knows, and then those that the answers name. So a hub that does not respond hides only
+its own part.
 """
 
 import time

@@ -250,7 +250,7 @@ class Clients(Feature):
         session = self.sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew, access=access)
         if identity.expires_ms:
             self._note_arrival(identity)
-        session.has_metadata, session.caller = hello.has_metadata, (hello.home, name)
+        session.caller = hello.home, name
         apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
         self._schedule_check(session)
@@ -473,13 +473,10 @@ class Clients(Feature):
 
     def _disconnect(self, source: Endpoint, why: MpregError) -> None:
         send_to_client(self._state, source, ClientWelcome(self._state.id, why.code, why.message))
-        self.on_closed(source, may_resume=False)
+        self.on_closed(source)
 
-    def on_closed(self, source: Endpoint, *, may_resume: bool = True) -> None:
-        """End a session: cancel its requests, deregister its services and fail its calls.
-
-        A stream that is kept holds its slot until its caller resumes it, or its instance gives up.
-        """
+    def on_closed(self, source: Endpoint) -> None:
+        """End a session: cancel its requests, deregister its services and fail its calls."""
         self._forget_hello(source)
         session = self.sessions.pop(source, None)
         if session is None:
@@ -487,10 +484,8 @@ class Clients(Feature):
         session.is_closed = True
         self._checks.cancel(source)
         self.subscriptions.retire(session)
-        keeps_streams = may_resume and not self._state.settings.cancels_lost_streams
         for pending in filter(None, map(self._requests.admission.pending.get, tuple(session.requests.values()))):
-            if pending.stream is None or not keeps_streams:
-                self._requests.cancel(pending.id)
+            self._requests.cancel(pending.id)
         self._services.retire(session, f"its connection to {self._state.id} has closed")
         for call in tuple(session.calls):
             lost = INSTANCE_LOST

@@ -5,7 +5,6 @@ from functools import lru_cache
 
 from mpreg_client.messages.trie import TopicTrie
 from mpreg_client.wire.frames import Delivery, Done, Publish, QueueDelivery, Subscribe, Took
-from mpreg_core.api.headers import needs_support
 from mpreg_core.contracts.events import Published
 from mpreg_core.errors import MpregError, OverloadedError
 from mpreg_core.limits import CLIENT_SUBSCRIPTIONS_MAX
@@ -177,12 +176,6 @@ class ClientMessages:
             return
         receivers = self._receivers(event.topic) if event.plain else ()
         delivery = Delivery(event.id, event.topic, event.payload, event.origin, event.identity, event.headers)
-        if event.headers:
-            members = (self._in_groups[token][0] for token in event.chosen if token in self._in_groups)
-            if not all(self._sessions[it].has_metadata for it in (*receivers, *members)) and needs_support(
-                event.headers
-            ):
-                self._state.exceeded("WIRE_VERSION")
         for token in event.chosen:
             if token in self._in_groups:
                 source, queue = self._in_groups[token]

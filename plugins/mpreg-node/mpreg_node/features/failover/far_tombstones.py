@@ -74,6 +74,6 @@ class FarTombstones(Feature, Scheduled):
             )
 
     def _on_reply(self, name: ClusterId, home: NodeId, outcome: Outcome) -> None:
-        if outcome.reply.code in ("", InvalidInputError.code):  # a release before 0.4 does not know the verb
+        if outcome.reply.code in ("", InvalidInputError.code):  # a retry would get the same refusal
             self._owed.pop((name, home), None)
             self.reschedule()

@@ -20,23 +20,19 @@ from mpreg_core.contracts.events import NodeStateChanged
 from mpreg_core.errors import NotFoundError
 from mpreg_core.ids import ClusterId, NodeId
 from mpreg_core.units import NEVER_NS, NS_PER_S
-from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.registry.registrations import RegistrationStore, Removal
 from mpreg_node.features.registry.takeover import Takeover
 from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_node.features.requests.lifecycle.requests import Requests
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Scheduled
 
 LOOK_NS = NS_PER_S
 ANSWER_NS = 3 * NS_PER_S
 TRY_NS = 15 * NS_PER_S
 """Interval at which one guest is offered to a home hub in another region, whose recovery this hub would not see."""
-
-SINCE_PROTOCOL = 5
-"""The version of `CORE_PROTOCOL` from which hubs accept `ClustersCall.version`."""
 
 ASKED_MAX = 64
 """Limit of handoffs in flight."""
@@ -158,19 +154,19 @@ class RegistrationHandoff(Feature, Scheduled):
         return not self._in_flight and next(self.left(), None) is None
 
     def _others(self, instance: Cluster) -> list[NodeId]:
-        """Return the instance's successors, then the hubs that have no replica of it, but can take it in.
-
-        These are the local hubs of an older release, and the region's hubs in the global pool.
-        """
+        """Return the instance's successors, then the region's hubs in the global pool, which lack its replica."""
         state, stack = self._state, self._state.own_pool()
         me = stack.table.member(state.id) if stack is not None else None
         if me is None:
             return []
-        hubs = [(it.hub, it.address) for it in self._registrations.hubs_with_room() if it.tier == me.tier == "local"]
-        if (top := state.stack_of("global")) is not None:
-            near = (it for it in top.table.present() if it.region == me.region and it.tier != "cluster")
-            hubs += ((it.id, it.address) for it in near if has_tables(it) and not it.draining and it.id != me.id)
-        others = (hub for hub, address in hubs if is_reachable(instance, me.address.host, address.host))
+        top = state.stack_of("global")
+        near = (
+            it
+            for it in (top.table.present() if top is not None else ())
+            if it.region == me.region and it.tier != "cluster"
+        )
+        able = (it for it in near if not it.draining and it.id != me.id)
+        others = (it.id for it in able if is_reachable(instance, me.address.host, it.address.host))
         return list(dict.fromkeys((*self._takeover.successors(instance, me), *others)))
 
     def _is_usable(self, hub: NodeId) -> bool:
@@ -185,8 +181,8 @@ class RegistrationHandoff(Feature, Scheduled):
         call = ClustersCall(verb, instance)
         if verb in ("heartbeat", "deregister"):
             call = ClustersCall(verb, id=instance.id, load=instance.load, status=instance.status)
-        version, member = self._registrations.versions.get(instance.id, 0), self._state.member(hub)
-        if verb == "lend" and member is not None and has_protocol(member, SINCE_PROTOCOL):
+        version = self._registrations.versions.get(instance.id, 0)
+        if verb == "lend":
             call.version = version
         on_reply = partial(self._on_reply, verb, hub, instance, version)
         self._requests.ask(on_reply, CLUSTERS, msgspec.json.encode(call), ANSWER_NS, idempotent=True, node=hub)

@@ -189,7 +189,7 @@ class LeaseAges:
 
     def _on_answer(self, pool: PoolId, keys: Sequence[FullKey], outcome: Outcome | None) -> None:
         self._asking -= 1
-        if outcome is None or outcome.reply.code not in ("", NotFoundError.code):  # an older release lacks the service
+        if outcome is None or outcome.reply.code not in ("", NotFoundError.code):  # a hub may block this plugin
             self._late.setdefault(pool, {}).update((full, None) for full in keys if full in self.begun)
             return
         with suppress(MpregError, TypeError, *DECODE_ERRORS):

@@ -7,11 +7,9 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
-from mpreg_core.api.headers import needs_support
 from mpreg_core.contracts.events import Published
 from mpreg_core.errors import InvalidInputError, OverloadedError
 from mpreg_core.ids import NodeId
-from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.messages.bound_queues import BINDINGS, BoundQueues
 from mpreg_node.features.messages.propagation import Propagation
 from mpreg_node.features.messages.queries import ReceiverCache
@@ -71,15 +69,6 @@ class Fanout:
         """True if this node is a leaf whose default route goes to that hub."""
         gateway = self.propagation.gateway
         return gateway is not None and gateway.id == node
-
-    def too_old(self, record: MessageRecord, stacks: Sequence[PoolStack]) -> NodeId:
-        """Return a next hop in some pools that would drop the headers of a message, or an empty string."""
-        for stack in stacks if needs_support(record.headers) else ():
-            behind = self._behind((stack,), record.topic, is_present).values()
-            for node in sorted(set(self.wanting(stack, record.topic, is_present)).union(*behind)):
-                if (member := stack.table.member(node)) is not None and not has_metadata(member):
-                    return node
-        return ""
 
     # plain subscribers
 

@@ -88,16 +88,14 @@ class MemberInterests:
         return rows | {FILTER_KEY: record.bits[:FILTER_BYTES]} if record.bits else rows
 
 
-def record_of(
-    node: NodeId, started_ms: int, sequence: int, interests: Iterable[Interest], bits: bytes
-) -> InterestRecord:
-    """The record of some interests and of a filter, which may be empty."""
+def record_of(node: NodeId, started_ms: int, sequence: int, interests: Iterable[Interest]) -> InterestRecord:
+    """The record of some interests."""
     ordered = sorted(set(interests))
     patterns = tuple(pattern for pattern, queue in ordered if not queue)
     groups = tuple(interest for interest in ordered if interest[1])[:INTEREST_GROUPS_MAX]
-    if len(patterns) <= INTEREST_PATTERNS_MAX and not bits:
+    if len(patterns) <= INTEREST_PATTERNS_MAX:
         return InterestRecord(node, started_ms, sequence, patterns, groups)
-    merged = Filter(bits)
+    merged = Filter()
     for pattern in patterns:
         merged.want(pattern)
     return InterestRecord(node, started_ms, sequence, (), groups, merged.content())

@@ -11,15 +11,12 @@ leaves of the pool.
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
-from msgspec import structs
-
-from mpreg_client.wire.outcomes import too_old
 from mpreg_client.wire.payload import is_payload
 from mpreg_core.api.headers import decode_headers
 from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.events import MemberChanged, NodeStateChanged, Published
 from mpreg_core.contracts.gossip import Item
-from mpreg_core.errors import InvalidInputError, OverloadedError, PayloadTooLargeError, WrongVersionError
+from mpreg_core.errors import InvalidInputError, OverloadedError, PayloadTooLargeError
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import MESSAGE_BYTES_MAX, UNCLAIMED_S_MAX
 from mpreg_core.names import is_topic
@@ -141,10 +138,8 @@ class Messages(Feature):
             raise PayloadTooLargeError(f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(payload)}")
         if not is_payload(payload):
             raise InvalidInputError(f"expected a message of JSON text or of marked bytes, got {payload[:40]!r}")
-        record = MessageRecord(self._state.new_id(), topic, payload, self._state.id, at_least_once, identity, headers)
-        if decode_headers(headers) and (node := self.fanout.too_old(record, self._state.lowest_first())):
-            raise WrongVersionError(too_old(f"the node {node}", "headers"), where=self._state.id)
-        return record
+        decode_headers(headers)  # raises for an invalid block
+        return MessageRecord(self._state.new_id(), topic, payload, self._state.id, at_least_once, identity, headers)
 
     def _refuse_if_full(self, held: HeldMessage) -> bool:
         size = held.record.size
@@ -167,7 +162,7 @@ class Messages(Feature):
         record = held.record
         taken = Taken(record.id, 1 if receivers is None else receivers)
         item = message_item(record, self._state.wall_ms)
-        self._is_new_everywhere(record, item)
+        self._is_new_everywhere(item)
         self._deliver_locally(None, record, ())
         is_unconfirmed = receivers is None and not held.allow_no_receivers
         self.custody.take(record, item.born_ms, publisher=held.publisher, is_unconfirmed=is_unconfirmed)
@@ -183,8 +178,6 @@ class Messages(Feature):
         """A message came by a pool's gossip. It goes on into the other pools."""
         record = read_message(item.payload)
         stack.items.mark_seen(item.stamp)
-        if record.headers:
-            self._report_lost_headers(record, stack)
         self._forward(record, item, stack)
 
     def on_deliver(self, source: NodeId, deliver: Deliver) -> None:
@@ -199,17 +192,10 @@ class Messages(Feature):
         except UNREADABLE:
             self._state.count("mpreg_items_rejected_total", pool=deliver.pool if stack is not None else "")
             return
-        if record.headers:
-            self._report_lost_headers(record, None if deliver.relay else stack)
         if record.at_least_once:
             self._take_custody(source, stack, record, item, deliver)
         elif stack.items.mark_seen(item.stamp):
             self._forward(record, item, stack, deliver.served, leaf=source if deliver.relay else "")
-
-    def _report_lost_headers(self, record: MessageRecord, source_pool: PoolStack | None) -> None:
-        """Report an old next hop. The message goes on: its publisher's call has ended."""
-        if self.fanout.too_old(record, [it for it in self._state.lowest_first() if it is not source_pool]):
-            self._state.exceeded("WIRE_VERSION")
 
     def _take_custody(
         self, source: NodeId, stack: PoolStack, record: MessageRecord, item: Item, deliver: Deliver
@@ -224,10 +210,15 @@ class Messages(Feature):
         if deliver.group:
             if not self.custody.take_for_group(record, source, deliver):
                 return
-        elif self._is_new_everywhere(record, item):
+        elif self._is_new_everywhere(item):
             self.custody.take_from(record, source, deliver)
             self._deliver_locally(stack, record, ())
         acknowledge()
+
+    def _is_new_everywhere(self, item: Item) -> bool:
+        """Mark a message as seen in all pools. Return True if none had seen it."""
+        news = [stack.items.mark_seen(item.stamp) for stack in self._state.lowest_first()]
+        return all(news)
 
     def _take_for_queue(
         self, source: NodeId, record: MessageRecord, deliver: Deliver, acknowledge: Callable[[], None]
@@ -243,13 +234,6 @@ class Messages(Feature):
             acknowledge()
         elif deliver.relay:
             enqueue()
-
-    def _is_new_everywhere(self, record: MessageRecord, item: Item) -> bool:
-        """Mark a message as seen, by its stamp without the fields that an older node on another path drops."""
-        if record.is_extended:
-            item = message_item(structs.replace(record, identity=None, headers=b""), item.born_ms)
-        news = [stack.items.mark_seen(item.stamp) for stack in self._state.lowest_first()]
-        return all(news)
 
     def _forward(
         self,
@@ -269,10 +253,6 @@ class Messages(Feature):
             else [each for each in stacks if each is not source_pool and each.items.is_news(item)]
         )
         is_new = source_pool is None or len(others) == len(stacks) - 1
-        if is_new and record.is_extended:
-            may_come_back = source_pool is None and self.fanout.propagation.is_leaf  # see `_send_into`
-            if not may_come_back and not self._is_new_everywhere(record, item):
-                return
         if source_pool is not None and leaf:
             others = [source_pool, *others]
         if not is_new and not others:

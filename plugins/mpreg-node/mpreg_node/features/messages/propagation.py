@@ -7,16 +7,12 @@ would loop.
 **Leaves**, the nodes of the tier `cluster`, send their table to their hub, and get none. They have a default route:
 they send each message to that hub, the gateway (as leaf nodes do in NATS).
 
-**Records** (`InterestRecord`) go by gossip, and only while somebody needs them:
-
-- All nodes publish one in a pool that has a member of a release without tables.
-- Leaves publish one while they have no gateway that is alive, and route by the records of each other. A leaf whose
-  record is full then sends its table to all members.
+**Records** (`InterestRecord`) go by gossip. Leaves publish one while they have no gateway that is alive, and route by
+the records of each other. A leaf whose record is full then sends its table to all members.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
-from itertools import chain
 from types import MappingProxyType
 
 from mpreg_core.contracts.events import MemberChanged, PoolLeft
@@ -25,7 +21,6 @@ from mpreg_core.contracts.members import GRAVITY, Member
 from mpreg_core.ids import NodeId, PoolId, PoolTier
 from mpreg_core.limits import INTEREST_GROUPS_MAX
 from mpreg_core.units import NEVER_NS, NS_PER_MS
-from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.messages.interests import (
     FILTER_KEY,
     Filter,
@@ -38,7 +33,7 @@ from mpreg_node.features.messages.interests import (
 from mpreg_node.features.messages.records import INTEREST, INTEREST_TABLE, InterestRecord
 from mpreg_node.features.messages.routes import Routes
 from mpreg_node.features.messages.subscribers import Subscribers
-from mpreg_node.features.shared.notices import Notices, is_expected, is_present
+from mpreg_node.features.shared.notices import Notices, is_expected
 from mpreg_node.features.shared.tables import Tables, difference
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -55,9 +50,8 @@ class PoolInterests:
     """The interests of the members of one pool.
 
     `sources` are the rows that `routes` has of each member: the copy of its table itself, or its record. `exported` are
-    the members whose rows go into this node's table for its other pool. `old` are the expected members without tables.
-    `hubs` are the members of a hub tier. `groups_announced` counts the queue group interests that this node
-    had for its last record.
+    the members whose rows go into this node's table for its other pool. `hubs` are the members of a hub tier.
+    `groups_announced` counts the queue group interests that this node had for its last record.
     """
 
     def __init__(self, stack: PoolStack) -> None:
@@ -65,7 +59,6 @@ class PoolInterests:
         self.routes = Routes()
         self.sources: dict[NodeId, Mapping[str, bytes]] = {}
         self.exported: set[NodeId] = set()
-        self.old: set[NodeId] = set()
         self.hubs: set[NodeId] = set()
         self.has_record = False
         self.is_record_stale = False
@@ -75,8 +68,8 @@ class PoolInterests:
 class Propagation(Feature, Timer):
     """Keeps the routes of each pool, and this node's tables and records.
 
-    `gateway` is the hub of a leaf's default route. It may have failed. It is None at a hub, and if the hub has left or
-    has no tables. `changed` is called at once if routes or subscribers change, and `on_announced` a moment later.
+    `gateway` is the hub of a leaf's default route. It may have failed. It is None at a hub, and if the hub has left.
+    `changed` is called at once if routes or subscribers change, and `on_announced` a moment later.
     """
 
     def __init__(
@@ -108,22 +101,6 @@ class Propagation(Feature, Timer):
     def is_gateway_alive(self) -> bool:
         """True if this node is a leaf that leaves all routing to its hub."""
         return self.gateway is not None and self.gateway.status == "alive"
-
-    def truncated(self, stack: PoolStack) -> list[NodeId]:
-        """The nodes whose records do not name all queue groups, or may not, although old members need them.
-
-        An old member does not say that it has left some out. It may have if its record is full. An old hub also writes
-        a record for its other pool, which this node does not see: that one may have all groups that this node knows.
-        """
-        pool, records = self.pools[stack.pool], self._notices.of(stack)
-        old = sorted(node for node in pool.old if is_present(stack, node))
-        if not old:
-            return []
-        keys = chain.from_iterable(rows for each in self.pools.values() for rows in each.sources.values())
-        known = {*self._local.interests(), *(read_key(key) for key in keys if key != FILTER_KEY)}
-        hubs = pool.hubs if sum(1 for _, queue in known if queue) > INTEREST_GROUPS_MAX else set()
-        own = [self._state.id] if pool.groups_announced > INTEREST_GROUPS_MAX else []
-        return own + [node for node in old if node in hubs or (node in records and records[node].is_full)]
 
     # inputs
 
@@ -163,7 +140,7 @@ class Propagation(Feature, Timer):
     def clean(self) -> None:
         """Members that are long gone have been forgotten."""
         for pool in self.pools.values():
-            self._review(pool, sorted({*pool.sources, *pool.old, *pool.hubs}))
+            self._review(pool, sorted({*pool.sources, *pool.hubs}))
         self._choose_gateway()
 
     def _on_record(self, stack: PoolStack, item: Item) -> None:
@@ -199,8 +176,6 @@ class Propagation(Feature, Timer):
         for node in nodes:
             member = stack.table.member(node)
             counts = member is not None and node != self._state.id and is_expected(stack, node)
-            was_needed = bool(pool.old)
-            _mark(pool.old, node, is_in=member is not None and counts and not has_tables(member))
             _mark(pool.hubs, node, is_in=member is not None and member.tier != "cluster")
             held, rows = pool.sources.pop(node, NO_ROWS), self._rows_of(stack, node)
             if rows is not NO_ROWS:
@@ -215,7 +190,7 @@ class Propagation(Feature, Timer):
                 changed = {**held, **rows}
             if was_exported or node in pool.exported:
                 self._export_beyond(pool, changed)
-            if held or rows or was_needed != bool(pool.old):
+            if held or rows:
                 self._changed()
 
     def _rows_of(self, stack: PoolStack, node: NodeId) -> Mapping[str, bytes]:
@@ -236,10 +211,9 @@ class Propagation(Feature, Timer):
             stack = pool.stack
             members = [stack.table.member(node) for node in pool.hubs if is_expected(stack, node)]
             hubs = [each for each in members if each is not None and each.leads("local")]
-            hub = min(
+            self.gateway = min(
                 hubs, key=lambda each: (GRAVITY[each.status], each.id != self._state.parent, each.id), default=None
             )
-            self.gateway = hub if hub is not None and has_tables(hub) else None
         self._changed()
 
     # interests of this node
@@ -285,9 +259,8 @@ class Propagation(Feature, Timer):
         self.due_ns = NEVER_NS
         is_on_its_own = self.is_leaf and (self.gateway is None or self.gateway.draining or not self.is_gateway_alive)
         for pool in self.pools.values():
-            is_needed = is_on_its_own or bool(pool.old)
-            if pool.is_record_stale or is_needed != pool.has_record:
-                pool.has_record, pool.is_record_stale = is_needed, False
+            if pool.is_record_stale or is_on_its_own != pool.has_record:
+                pool.has_record, pool.is_record_stale = is_on_its_own, False
                 self._announce(pool)
             was_for_all = self._is_table_for_all
             self._is_table_for_all = is_on_its_own and pool.groups_announced >= INTEREST_GROUPS_MAX
@@ -296,12 +269,9 @@ class Propagation(Feature, Timer):
         self._on_announced()
 
     def _announce(self, pool: PoolInterests) -> None:
-        interests, bits = set(), b""
-        if pool.has_record:
-            interests = {*self._local.interests(), *(read_key(key) for key in self._beyond(pool) if key != FILTER_KEY)}
-            bits = self._filter_beyond(pool)
+        interests = set(self._local.interests() if pool.has_record else ())
         pool.groups_announced = sum(1 for _, queue in interests if queue)
-        self._notices.tell(pool.stack, partial(record_of, interests=interests, bits=bits))
+        self._notices.tell(pool.stack, partial(record_of, interests=interests))
 
 
 def _mark(nodes: set[NodeId], node: NodeId, *, is_in: bool) -> None:

@@ -38,11 +38,6 @@ class MessageRecord(Struct, frozen=True, array_like=True):
     headers: HeaderBlock = b""
 
     @property
-    def is_extended(self) -> bool:
-        """True if it has fields that a node of an earlier release drops."""
-        return self.identity is not None or bool(self.headers)
-
-    @property
     def size(self) -> int:
         """The bytes that count against the bounds of buffers."""
         return (
@@ -141,7 +136,8 @@ def read_message(payload: bytes) -> MessageRecord:
 def message_item(record: MessageRecord, born_ms: int) -> Item:
     """A published message as an item: delivered once, not kept.
 
-    Unless it `is_extended`, it has the same bytes as in all releases, and so the same stamp.
+    Without an identity and headers, those fields are left out. The bytes make the stamp, on which all nodes must agree.
     """
-    payload = msgpack.encode(record if record.is_extended else structs.astuple(record)[:-2])
+    is_short = record.identity is None and not record.headers
+    payload = msgpack.encode(structs.astuple(record)[:-2] if is_short else record)
     return make_item(f"{MESSAGE}/{record.id}", payload, record.origin, born_ms, BULK, kept=False)

@@ -13,7 +13,6 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.toolbox.silence import silence_ns_max
 from mpreg_core.units import NEVER_NS, NS_PER_MS
-from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.messages.records import INTEREST_TABLE, TOPIC_CHARACTERS_MAX, InterestsCopy, InterestsQuery
 from mpreg_node.features.shared.tables import Page, Table
 from mpreg_node.kernel.pacer import Pacer
@@ -54,7 +53,7 @@ class InterestRecovery(Timer):
         self.due_ns = min(self._copying.values(), default=NEVER_NS)
         for stack in self._state.lowest_first():
             members = (entry.member for entry in stack.table if entry.member.id != self._state.id)
-            hubs = [member for member in members if member.tier != "cluster" and has_tables(member)]
+            hubs = [member for member in members if member.tier != "cluster"]
             peers = sorted((hub for hub in hubs if hub.status == "alive"), key=lambda hub: (hub.started_ms, hub.id))
             for hub in hubs if peers else ():
                 key = stack.pool, hub.id

@@ -23,7 +23,6 @@ from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import CUSTODY_MESSAGES_MAX, CUSTODY_S_MAX, RECENT_BYTES_MAX, RECENT_MESSAGES_MAX
 from mpreg_core.names import matches
 from mpreg_core.units import MS_PER_S, NS_PER_S
-from mpreg_node.compat.peers import BINDINGS_PROTOCOL
 from mpreg_node.features.messages.bound_queues import BINDINGS
 from mpreg_node.features.messages.fanout import Fanout
 from mpreg_node.features.messages.records import Deliver, MessageRecord, TookCustody, message_item
@@ -33,7 +32,7 @@ from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL, Journale
 from mpreg_node.features.shared.notices import Counts, is_expected, is_present
 from mpreg_node.kernel.pacer import Pacer
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
@@ -228,7 +227,7 @@ class StoreAndForward:
             (stack.pool, it.id)
             for stack in self._state.lowest_first()
             for it in stack.table.present()
-            if it.tier != "cluster" and it.status == "alive" and not it.draining and has_protocol(it, BINDINGS_PROTOCOL)
+            if it.tier != "cluster" and it.status == "alive" and not it.draining
         ]
 
     def _hands_over(self, entry: SpoolEntry) -> bool:

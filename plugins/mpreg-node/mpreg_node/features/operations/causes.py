@@ -20,7 +20,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mpreg_core import NodeId
-from mpreg_node.features.operations.compat import with_subjects
 from mpreg_node.features.operations.finding import OTHER_SERVICES, Finding, Subject, listed, subjects
 from mpreg_node.features.operations.kinds import UNSEEN, Cause, finding_of, kind_of
 from mpreg_node.features.probes.links import LinkReport
@@ -77,7 +76,7 @@ class Candidate(NamedTuple):
 
 def diagnose(findings: Sequence[Finding], links: Sequence[LinkReport], seen: Viewpoint) -> list[Diagnosis]:
     """Return the causes, the critical ones first. Each finding appears once, as a cause or as a symptom."""
-    left = dict.fromkeys(each if each.subjects else with_subjects(each) for each in findings)
+    left = dict.fromkeys(findings)
 
     def candidates() -> Iterator[Candidate]:  # each rule sees what the earlier ones have left
         yield from _certificates(list(left), seen)

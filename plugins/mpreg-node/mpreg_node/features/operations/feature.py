@@ -18,7 +18,6 @@ from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.features.operations.layout import pool_layout
 from mpreg_node.features.operations.missing_hubs import AWAY
 from mpreg_node.features.operations.overflows import Overflows
-from mpreg_node.features.operations.queue_groups import truncated_groups
 from mpreg_node.features.operations.refusals import Refusals
 from mpreg_node.features.operations.region_scope import lost_region_scope
 from mpreg_node.features.operations.regions import Regions
@@ -87,7 +86,6 @@ class Operations(Feature):
         found = [*own, *self._paths(), *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
         found += capacity_findings(self.state)
         found += lost_region_scope(self.state, self.findings)
-        found += truncated_groups(self.context)
         found += incomplete_replicas(self.context)
         found += self.separate.found()
         found += self.overflows.found()

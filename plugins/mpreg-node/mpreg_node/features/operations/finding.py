@@ -48,8 +48,7 @@ class Finding(Struct, frozen=True, array_like=True):
     `life` is the process run and incarnation of a dead node, which a later `Sighting` supersedes. `lacking` says why
     voters do not vote. A dead regional hub `has_survivors` if nodes of its pool have joined another region.
 
-    The first of the `subjects` is `where`. `unseen` replaces `what` if a broken network is the cause. Nodes of 0.3.0
-    and earlier neither send nor relay these two.
+    The first of the `subjects` is `where`. `unseen` replaces `what` if a broken network is the cause.
     """
 
     kind: Name

@@ -84,7 +84,7 @@ MovedInstances: TypeAlias = dict[str, set[str]]
 class FindingsNotice(Notice, frozen=True, array_like=True):
     """The findings behind a member, the worst first. `seen` are nodes that this pool declared dead but that moved.
 
-    `roles` is the digest of the member's own roles with grants. An earlier release has none.
+    `roles` is the digest of the member's own roles with grants.
     """
 
     findings: Annotated[tuple[Finding, ...], Meta(max_length=FINDINGS_PER_NOTICE_MAX)] = ()
@@ -240,7 +240,7 @@ class Findings(Feature):
             self._roles_differ_ms.pop(stack.pool, None)
             return
         ordered = sorted((len(nodes), listed(sorted(nodes)), digest) for digest, nodes in groups.items())
-        each = (f"{names} ({digest[:8] or 'none, or an earlier release'})" for _, names, digest in ordered)
+        each = (f"{names} ({digest[:8] or 'none'})" for _, names, digest in ordered)
         since_ms = self._roles_differ_ms.setdefault(stack.pool, state.wall_ms)
         yield finding_of("different_roles", stack.pool, since_ms, groups="; ".join(each))
 

@@ -293,13 +293,6 @@ KINDS: dict[str, Kind] = {
         "Start a worker. If one runs, compare its queue's name and scope with `mpreg queues`, and read its log.",
         about="pool",
     ),
-    "queue_groups_truncated": Kind(
-        "pool {where} has nodes of an older release, which know at most {limit} queue subscriptions behind a member; "
-        "there are more, or may be, behind {names}",
-        "Messages that pass an older node do not reach the queue groups that it does not know.",
-        "Update the older nodes of that pool. Until then, use fewer subscriptions with a queue: wildcards help.",
-        about="pool",
-    ),
     "mixed_versions": Kind(
         "pool {where}: {many} members run {usual}, {others}",
         "None, while a rolling update is in progress.",
@@ -309,8 +302,7 @@ KINDS: dict[str, Kind] = {
     "different_roles": Kind(
         "the roles differ in pool {where}: {groups}",
         "What a program may do depends on the node that it connects to, and may change at a failover.",
-        "Give these nodes the same `security.authorization`, and run `mpreg reload` at each. Upgrade a node of an "
-        "earlier release: it refuses roles with grants.",
+        "Give these nodes the same `security.authorization`, and run `mpreg reload` at each.",
         about="pool",
     ),
     "unenforced_roles": Kind(

@@ -43,7 +43,6 @@ LOST = {
     "UNCLAIMED_S_MAX": "at-least-once messages that a leaf took without its hub found no subscriber",
     "UNHEARD_BYTES_MAX": "records of members that never contacted this node were ignored",
     "UNHEARD_HUBS_BYTES_MAX": "summaries of hubs of other pools were ignored",
-    "WIRE_VERSION": "messages lost their headers at a node or a subscriber of a release before 0.3",
     "WIRING_ROUNDS_MAX": "events between strategies were dropped",
 }
 """Name of a bound -> description of the loss when it is exceeded."""

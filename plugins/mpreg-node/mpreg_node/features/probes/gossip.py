@@ -9,7 +9,7 @@ from mpreg_core.contracts.gossip import URGENT, Item
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId
 from mpreg_core.units import NS_PER_S, seconds
-from mpreg_node.features.probes.messages import ItemAck, ItemProbe, answers_probes
+from mpreg_node.features.probes.messages import ItemAck, ItemProbe
 from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
@@ -95,11 +95,11 @@ class GossipProbe:
         if not others or stack.gossip.stopped:
             return
         member = self._rng.choice(others)
-        if self._can_probe(member) and (item is not None or all(map(answers_probes, stack.table.present()))):
+        if self._can_probe(member):
             self._pending = PendingProbe(self._rng.getrandbits(31), member, item or self._message(), now_ns, now_ns)
 
     def _can_probe(self, member: Member) -> bool:
-        return answers_probes(member) and (member.id, "gossip") not in self._stack.refused
+        return (member.id, "gossip") not in self._stack.refused
 
     def _message(self) -> Item:
         state = self._state

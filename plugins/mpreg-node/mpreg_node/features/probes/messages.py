@@ -1,22 +1,17 @@
-"""The messages of probes, on `PROBE_CHANNEL`. Members of releases before the probes get none."""
+"""The messages of probes, on `PROBE_CHANNEL`."""
 
 from msgspec import Struct
 
 from mpreg_core.contracts.gossip import Item
-from mpreg_core.contracts.members import Member
 from mpreg_core.frames.codec import FrameEncoder, MessageDecoder, decode_frame
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import PLANES, Lane, Plane, PoolId
 from mpreg_node.kernel.feature import Channel
-from mpreg_node.kernel.state import has_protocol
 from mpreg_node.wire.channels import PROBE_CHANNEL
 
 PROBES = Channel(PROBE_CHANNEL, PLANES)
 
 UDP_PLANES: tuple[Plane, ...] = ("gossip", "membership", "consensus")
-
-WIRE_MIN = 3
-"""The first version of the node protocol that has probes."""
 
 
 class Probe(Struct, frozen=True, array_like=True, tag=1, omit_defaults=True):
@@ -59,11 +54,6 @@ class ItemAck(Struct, frozen=True, array_like=True, tag=5):
 
     token: Natural
     has_item: bool | None
-
-
-def answers_probes(member: Member) -> bool:
-    """False for a member of an older release."""
-    return has_protocol(member, WIRE_MIN)
 
 
 def probe_frame(token: int, plane: Plane) -> bytes:

@@ -24,7 +24,7 @@ from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.probes.latency import LatencyProbe
 from mpreg_node.features.probes.links import LinkProbe
-from mpreg_node.features.probes.messages import UDP_PLANES, PathDoubted, Probe, ProbeAck, answers_probes
+from mpreg_node.features.probes.messages import UDP_PLANES, PathDoubted, Probe, ProbeAck
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.paths import Path
 from mpreg_node.kernel.state import NodeState
@@ -164,11 +164,11 @@ class Reachability(Timer):
         paths.heard = {port: at_ns for port, at_ns in paths.heard.items() if now_ns - at_ns < 2 * ANSWER_NS}
 
     def _member(self, node: NodeId) -> Member | None:
-        """A member that is present, answers probes, and is reached over sockets."""
+        """A member that is present, and is reached over sockets."""
         state = self._state
         for stack in state.lowest_first():
             member = stack.table.member(node) if stack.tier not in state.settings.relays and node != state.id else None
-            if member is not None and member.status in ("alive", "suspect") and answers_probes(member):
+            if member is not None and member.status in ("alive", "suspect"):
                 return member
         return None
 

@@ -7,8 +7,8 @@ Each hub advertises a table (`wire/directory_rows.py`) to the other hubs of its 
 - From a regional hub to the pool below: what lies beyond that pool. Other regions are only named, without counts.
 - To a local pool: nothing. Its nodes have a default route to their hub.
 
-So a change costs one small row at each hub. The rows of a member without a table are derived from what it gossips:
-from its record if it is a node of a local pool (`registry.py`), from its summary if it is a hub of an older release.
+So a change costs one small row at each hub. A node of a local pool has no table. Its rows are derived from the record
+that it gossips (`registry.py`).
 
 A node that moves leaves its old hub before the new one advertises its rows. The old hub marks those rows as moving, and
 the marks go up the tree with the withdrawal. Each hub drops a mark when it sees the row again, or after `MOVING_NS`.
@@ -30,7 +30,6 @@ from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import BREAKDOWN_BYTES_MAX, REAP_AFTER_NS
 from mpreg_core.names import BODY
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.compat.peers import has_metadata, has_tables
 from mpreg_node.features.registry.dimensions import OwnDimensions
 from mpreg_node.features.registry.instances import Instances
 from mpreg_node.features.shared.bounded_cache import BoundedCache
@@ -153,7 +152,7 @@ class Directory(Feature, Timer):
         if member.status == "failed" and member.id in stack.told[REMAINING]:
             remaining: Mapping[str, bytes] = stack.told[REMAINING][member.id]
             return remaining
-        if member.tier == "cluster" or not has_tables(member):
+        if member.tier == "cluster":
             derived: Mapping[str, bytes] = stack.told[DERIVED].get(member.id, {})
             return derived
         replica = self._table.replicas(stack).get(member.id)
@@ -259,7 +258,7 @@ class Directory(Feature, Timer):
     # updates
 
     def derive(self, stack: PoolStack, node: NodeId, rows: Mapping[str, bytes]) -> None:
-        """Set the rows that are derived from the gossip of a member without a table."""
+        """Set the rows that are derived from the record of a node of a local pool."""
         before = stack.told[DERIVED].pop(node, {})
         if rows:
             stack.told[DERIVED][node] = rows
@@ -334,7 +333,7 @@ class Directory(Feature, Timer):
         self._touch(COUNT + node if key == COUNT and stack.tier == "global" else key for key in keys)
 
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
-        """Both kinds of rows count, because a member may have restarted with another release."""
+        """Both kinds of rows count, because a member may have restarted with another tier."""
         if event.change not in ("suspect", "refuted"):
             if event.member.status != "failed":
                 stack.told[REMAINING].pop(event.member.id, None)
@@ -548,8 +547,6 @@ def _advertised(member: Member, rows: Mapping[str, bytes], service: str, dimensi
 
 def _labelled(member: Member, group: InstanceGroup, dimensions: Dimensions) -> InstanceGroup:
     """A node of a local pool reports all tags unasked, except for its own, which its handler has too."""
-    if not has_metadata(member):
-        return structs.replace(group, labels=tuple((name, None) for name in dimensions), is_opaque=True)
     known = dict(group.labels)
     if member.tier == "cluster":
         inherited = member.tags if group.sample == member.id else {}

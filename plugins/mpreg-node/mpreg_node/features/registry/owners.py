@@ -21,9 +21,9 @@ from mpreg_node.features.registry.registrations import RegistrationStore, Remova
 from mpreg_node.features.shared.tables import Tables
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
-from mpreg_node.wire.registration_rows import DETAILS, SINCE_PROTOCOL, check_either_row, keyed_rows, registration_in
+from mpreg_node.wire.registration_rows import DETAILS, check_either_row, keyed_rows, registration_in
 
 TOPIC = "owned registrations"
 
@@ -132,4 +132,4 @@ class Owners(Feature):
 
 
 def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
-    return writer.tier == "cluster" and member.leads(tier) and has_protocol(member, SINCE_PROTOCOL)
+    return writer.tier == "cluster" and member.leads(tier)

@@ -15,7 +15,7 @@ from mpreg_core.limits import SPLIT_SHARES_MAX, TAGS_MAX
 from mpreg_node.features.registry.failover import Failover
 
 CheckBalancer: TypeAlias = Callable[["ServicePolicy"], None]
-"""Raises `InvalidInputError` if this node cannot use a policy's balancer, or an older node would ignore the policy."""
+"""Raises `InvalidInputError` if this node cannot use a policy's balancer."""
 
 
 class SplitShare(Struct, frozen=True, forbid_unknown_fields=True):

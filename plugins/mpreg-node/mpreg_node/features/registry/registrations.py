@@ -413,9 +413,7 @@ class RegistrationStore(Feature):
     def hubs_with_room(self) -> list[HubSummary]:
         """The other hubs of the same tier, and those of other regions, that are known here; the emptiest first."""
         settings = self._state.settings
-        others = (
-            hub for hub in self._state.summaries().values() if hub.hub != settings.id and hub.services is not None
-        )
+        others = (hub for hub in self._state.summaries().values() if hub.hub != settings.id and hub.has_counts)
         fitting = (hub for hub in others if hub.tier == settings.tier or hub.region != settings.region)
         return sorted((hub for hub in fitting if hub.is_usable and hub.load < 1.0), key=lambda hub: (hub.load, hub.hub))
 

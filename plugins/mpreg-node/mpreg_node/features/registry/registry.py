@@ -12,7 +12,7 @@ from mpreg_client.wire.instance_checks import wrong_numbers
 from mpreg_client.wire.load import Load
 from mpreg_client.wire.selectors import Tags
 from mpreg_core.api.clusters import Cluster
-from mpreg_core.contracts.events import ClusterChanged, MemberChanged
+from mpreg_core.contracts.events import ClusterChanged
 from mpreg_core.contracts.gossip import NORMAL, Item
 from mpreg_core.contracts.members import incarnation_limit
 from mpreg_core.errors import InvalidInputError
@@ -27,11 +27,9 @@ from mpreg_core.limits import (
 )
 from mpreg_core.names import INTERNAL, SERVICE_CHARACTERS_MAX
 from mpreg_core.units import NEVER_NS
-from mpreg_node.compat.peers import has_older, has_tables, hub_as_cluster
 from mpreg_node.features.registry.directory import ADVERTISE_NS, Directory
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
 from mpreg_node.features.registry.registrations import RegistrationStore
-from mpreg_node.features.topology.hierarchy import SOON_NS
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -99,7 +97,7 @@ class NodeRegistry(Feature):
         }
         self._announcing = Round(state, lambda: NEVER_NS, self._announce)
         self.timed = (self._announcing,)
-        self.events = {ClusterChanged: lambda *_: self._on_change(), MemberChanged: self._on_member}
+        self.events = {ClusterChanged: lambda *_: self._on_change()}
         directory.on_local = self._on_change
         directory.count_own = lambda: len(registered.held_keys()) + bool(self.served)
 
@@ -174,16 +172,9 @@ class NodeRegistry(Feature):
         self._directory.instances.remove(service, key, lost_because)
 
     def _on_change(self) -> None:
-        """Schedule the publication of a change. Nodes of an older release learn it from a summary."""
-        state, upper = self._state, self._state.upper_stack()
-        if state.settings.tier in ("cluster", "global"):
-            self._announcing.hurry(state.now_ns + ADVERTISE_NS)
-        elif upper is not None and state.review_ns > state.now_ns + SOON_NS and has_older(upper):
-            state.review_by(state.now_ns + SOON_NS)
-
-    def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
-        if self._state.settings.tier == "global" and not has_tables(event.member):
-            self._on_change()
+        """Schedule the publication of a change."""
+        if self._state.settings.tier == "cluster":
+            self._announcing.hurry(self._state.now_ns + ADVERTISE_NS)
 
     def on_hub(self, stack: PoolStack) -> None:
         """Publish the record again, because it names this node's hub."""
@@ -214,15 +205,12 @@ class NodeRegistry(Feature):
 
     def _announce(self) -> None:
         upper = self._state.upper_stack()
-        if upper is not None and self._content(upper) != self._published:
+        if upper is not None and self._content() != self._published:
             self._publish(upper)
 
-    def _content(self, stack: PoolStack) -> tuple[Cluster | None, dict[str, bytes]]:
-        """The instance and the rows of this node's record. A global hub has one only for nodes of an older release."""
+    def _content(self) -> tuple[Cluster | None, dict[str, bytes]]:
+        """The instance and the rows of this node's record. A hub has none."""
         settings, directory = self._state.settings, self._directory
-        instance = self.own_instance()
-        if settings.tier == "global" and has_older(stack):
-            return hub_as_cluster(settings, directory.instances.services() - directory.instances.lost.keys()), {}
         if settings.tier != "cluster":
             return None, {}
         rows, usual = {}, self._usual()
@@ -236,7 +224,7 @@ class NodeRegistry(Feature):
                 rows[BREAKDOWN + service] = encode_groups(self._reported(service, (IDENTITY, *names)))
         clients = sorted(name for name in directory.instances.ids() if name != settings.id)
         rows.update((INSTANCE + name, encode(Holder(settings.id, "client"))) for name in clients)
-        return instance, rows
+        return self.own_instance(), rows
 
     def _reported(self, service: str, dimensions: Dimensions = ()) -> Groups:
         """The instances here, without what the readers of a record fill in: the node's zone, and absent tags."""
@@ -252,7 +240,7 @@ class NodeRegistry(Feature):
 
     def _publish(self, stack: PoolStack) -> None:
         """Tell the pool what this node serves. If the rows do not fit, each service counts as one instance there."""
-        instance, rows = self._published = self._content(stack)
+        instance, rows = self._published = self._content()
         if instance is None and not rows and not self._sequence:
             return
         self._sequence += 1

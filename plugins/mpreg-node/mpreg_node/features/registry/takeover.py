@@ -32,7 +32,6 @@ from mpreg_core.ids import ClusterId, NodeId, PoolTier
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.names import Name
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.registrations import (
     Deregistered,
@@ -43,10 +42,9 @@ from mpreg_node.features.registry.registrations import (
 from mpreg_node.features.shared.tables import Tables
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 from mpreg_node.wire.registration_rows import (
-    SINCE_PROTOCOL,
     Version,
     check_row,
     decode_details,
@@ -109,7 +107,7 @@ class Takeover(Feature):
         self._registrations = registrations
         registrations.observers.append(self._on_registration)
         registrations.copies, registrations.on_tombstone_added = self._copies, self._on_tombstone_added
-        self._details = tables.open(DETAILS_TOPIC, _gets_details, lambda _, row: decode_details(row), self._on_details)
+        self._details = tables.open(DETAILS_TOPIC, _subscribes, lambda _, row: decode_details(row), self._on_details)
         self._replaced: dict[NodeId, dict[str, bytes | None]] = {}  # details that a row may still refer to
         self._table = tables.open(TOPIC, _subscribes, _check_row, self._on_rows)
         self._tier: PoolTier = "regional" if state.settings.tier == "regional" else state.upper  # the region's pool
@@ -146,7 +144,7 @@ class Takeover(Feature):
         if stack is not None and holder.status == "failed" and holder.leads(stack.tier):  # those who saw it first moved
             since_ns = self._state.now_ns - MOVED_NS
             members += (it.member for it in stack.table if it.member.status == "left" and it.since_ns > since_ns)
-        hubs = [it for it in members if it.tier != "cluster" and it.id != holder.id and has_tables(it)]
+        hubs = [it for it in members if it.tier != "cluster" and it.id != holder.id]
         able = [it for it in hubs if not it.draining and is_reachable(instance, holder.address.host, it.address.host)]
         ranked = sorted(able, key=lambda it: (it.region != holder.region, it.tier != holder.tier, _rank(instance, it)))
         return [hub.id for hub in ranked]
@@ -421,10 +419,6 @@ def _rank(instance: Cluster, hub: Member) -> bytes:
 
 def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
     return "cluster" not in (writer.tier, member.tier)
-
-
-def _gets_details(tier: PoolTier, writer: Member, member: Member) -> bool:
-    return _subscribes(tier, writer, member) and has_protocol(member, SINCE_PROTOCOL)
 
 
 def _check_row(key: str, row: bytes) -> None:

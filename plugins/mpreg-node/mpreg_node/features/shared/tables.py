@@ -36,12 +36,10 @@ from mpreg_core.limits import TABLE_BYTES_MAX, TABLES_BYTES_MAX
 from mpreg_core.names import Endpoint, Name
 from mpreg_core.toolbox.send_window import SendWindow, pop_lost
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.compat.peers import has_tables
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.item_store import make_stamp
-from mpreg_node.kernel.pacer import PACING_PROTOCOL
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
 from mpreg_node.kernel.topics import UNREADABLE
 from mpreg_node.wire.channels import TABLE_CHANNEL
@@ -145,14 +143,10 @@ class Replica(Rows):
 
 
 class Transfer(Struct):
-    """A snapshot at its writer: the keys that are `unsent`, and those of the `pages` in flight, by number.
-
-    A subscriber of an earlier release is not `is_paced`. It gets one page at a time, and starts anew after a loss.
-    """
+    """A snapshot at its writer: the keys that are `unsent`, and those of the `pages` in flight, by number."""
 
     tier: PoolTier
     base: int
-    is_paced: bool
     unsent: list[str]
     pages: dict[int, list[str]] = field(default_factory=dict)
     window: SendWindow[int] = field(default_factory=SendWindow)
@@ -287,7 +281,7 @@ class Table:
     def _probe(self, export: Export, tier: PoolTier, to: Member, subscriber: Subscriber) -> None:
         subscriber.backoff_ns = PROBE_BACKOFF_NS.after(subscriber.backoff_ns)
         subscriber.probe_ns = self._state.now_ns + subscriber.backoff_ns
-        if (transfer := subscriber.transfer) is not None and transfer.is_paced and len(transfer.pages) < PAGES_MAX:
+        if (transfer := subscriber.transfer) is not None and len(transfer.pages) < PAGES_MAX:
             self._send_page(to, transfer, {}, is_last=False)
         else:
             subscriber.transfer = None
@@ -333,9 +327,8 @@ class Table:
             del export.behind[source.id]
         elif ack.outcome == "gap" and transfer is None:
             self._state.count("mpreg_table_snapshots_total", pool=stack.pool)
-            is_paced = has_protocol(source, PACING_PROTOCOL)
-            missed = export.changed_since(ack.digest) if is_paced else []
-            subscriber.transfer = Transfer(ack.tier, ack.digest if missed else 0, is_paced, missed or [*export.rows])
+            missed = export.changed_since(ack.digest)
+            subscriber.transfer = Transfer(ack.tier, ack.digest if missed else 0, missed or [*export.rows])
             self._send_pages(export, source, subscriber, subscriber.transfer)
         elif ack.outcome == "applied":  # it follows, and later deltas are on their way
             subscriber.behind_since_ns = self._state.now_ns
@@ -350,7 +343,6 @@ class Table:
 
     def _on_page_ack(self, export: Export, to: Member, subscriber: Subscriber, transfer: Transfer, number: int) -> None:
         pages = transfer.pages
-        number = number if transfer.is_paced else next(iter(pages), 0)
         if number not in pages:
             return
         if pages.pop(number):
@@ -365,13 +357,12 @@ class Table:
     def _send_pages(self, export: Export, to: Member, subscriber: Subscriber, transfer: Transfer) -> None:
         """Fill the window. The last page waits until all others have arrived, so it may be empty."""
         unsent, window = transfer.unsent, transfer.window
-        while not transfer.pages or (unsent and transfer.is_paced and window.has_room):
-            size = min(window.chunk_bytes, FRAME_BYTES) if transfer.is_paced and transfer.has_begun else FRAME_BYTES
+        while not transfer.pages or (unsent and window.has_room):
+            size = min(window.chunk_bytes, FRAME_BYTES) if transfer.has_begun else FRAME_BYTES
             rows = next(_frames(((key, export.rows.get(key)) for key in reversed(unsent)), size), {})
             del unsent[len(unsent) - len(rows) :]
             self._send_page(to, transfer, rows, is_last=not unsent and not transfer.pages)
-        wait_ns = max(PROBE_NS, subscriber.backoff_ns) if transfer.is_paced else PROBE_NS_MAX
-        subscriber.probe_ns = self._state.now_ns + wait_ns
+        subscriber.probe_ns = self._state.now_ns + max(PROBE_NS, subscriber.backoff_ns)
         self._hurry(subscriber.probe_ns)
 
     def _send_page(self, to: Member, transfer: Transfer, rows: Changes, *, is_last: bool) -> None:
@@ -390,7 +381,7 @@ class Table:
         return {member.id: member for member in stack.table.present() if self._is_subscriber(stack, me, member)}
 
     def _is_subscriber(self, stack: PoolStack, me: Member, member: Member) -> bool:
-        return member.id != me.id and has_tables(member) and self._subscribes(stack.tier, me, member)
+        return member.id != me.id and self._subscribes(stack.tier, me, member)
 
     def _me(self, stack: PoolStack) -> Member:
         me = stack.table.member(self._state.id)
@@ -418,7 +409,7 @@ class Table:
     def on_member(self, stack: PoolStack, member: Member) -> None:
         """A member is alive, perhaps after a restart or a partition."""
         self.greet(stack, (member.id,))
-        if self.on_started(stack, member, member.started_ms) and has_tables(member):  # its table may have come first
+        if self.on_started(stack, member, member.started_ms):  # its table may have come first
             self._send((member,), Ack(self._topic, stack.tier, 0, "gap"))
 
     def on_rows(self, stack: PoolStack, source: Member, message: Delta | Page) -> None:

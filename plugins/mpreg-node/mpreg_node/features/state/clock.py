@@ -24,7 +24,7 @@ from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.feature import CONTROL, Feature
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Scheduled
 
 TOLERANCE_NS = NS_PER_S
@@ -43,9 +43,6 @@ POLL_IN_DOUBT_NS = 10 * NS_PER_S
 HOLD_ALONE_NS = 10 * NS_PER_S
 HOLD_CUT_OFF_NS = 3600 * NS_PER_S
 """Time after which a node accepts an unconfirmed clock step: without peers, and with peers that do not answer."""
-
-SINCE_PROTOCOL = 3
-"""The version of `CORE_PROTOCOL` from which nodes answer a `TimeQuery`."""
 
 Time = Annotated[int, Meta(ge=0, le=1 << 43)]
 """Milliseconds since 1970, up to the year 2248."""
@@ -260,10 +257,9 @@ class ClockSync(Feature, Scheduled):
         return False
 
     def _without_answer(self) -> None:
-        """Nobody judges the system clock. Peers of an older release never will."""
+        """Nobody judges the system clock."""
         state = self._state
-        peers = [member for stack in state.lowest_first() for member in stack.table.present() if member.id != state.id]
-        is_alone = state.is_standalone() or (bool(peers) and not any(map(_supports_time_query, peers)))
+        is_alone = state.is_standalone()
         follow_ns = self._judged_ns + (HOLD_ALONE_NS if is_alone else HOLD_CUT_OFF_NS)
         self._basis = min(self._basis, Basis.EARLIER_MAJORITY)
         self._poll_ns = NEVER_NS if is_alone else state.now_ns + POLL_IN_DOUBT_NS
@@ -303,9 +299,5 @@ class ClockSync(Feature, Scheduled):
             state.tell({member.id: member.address for member in notified}.values(), TimeQuery(0, state.wall_ms))
 
 
-def _supports_time_query(member: Member) -> bool:
-    return has_protocol(member, SINCE_PROTOCOL)
-
-
 def _can_answer(member: Member) -> bool:
-    return member.status == "alive" and _supports_time_query(member)
+    return member.status == "alive"

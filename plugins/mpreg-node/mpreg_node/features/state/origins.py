@@ -1,7 +1,7 @@
 """Origin of a decision: the id of each proposal ends with the `Horizon.origin` of its engine.
 
 Only that engine can tell that the key was removed since. To any other, such as that of a pool that was founded apart,
-the key is unknown. The mark is in the id because members of older versions store an id unchanged.
+the key is unknown. The mark is in the id because stored decisions have no other field for it.
 """
 
 from mpreg_core.contracts.consensus import Horizon

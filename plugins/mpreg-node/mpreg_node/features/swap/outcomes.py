@@ -22,7 +22,6 @@ Answer = Callable[[Any], None]
 """Gets the outcome of a swap, or an error."""
 
 SILENT = "did not respond: if it runs, unblock its swap plugin; if not, try again as soon as it is back"
-NO_BALANCERS = "its release has no balancers: upgrade it to 0.4 or later"
 
 
 class Swapped(Struct, frozen=True):

@@ -7,16 +7,14 @@ import msgspec
 
 from mpreg_core import NS_PER_S, Endpoint, Family, NodeId
 from mpreg_core.errors import in_words
-from mpreg_node.compat.peers import BALANCERS_PROTOCOL
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.swap.engine_swap import why_not
 from mpreg_node.features.swap.messages import PreflightRequest, PreflightResponse
-from mpreg_node.features.swap.outcomes import NO_BALANCERS, SILENT
+from mpreg_node.features.swap.outcomes import SILENT
 from mpreg_node.features.swap.reconciler import Reconciler
 from mpreg_node.features.swap.record import Pick
 from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import has_protocol
 from mpreg_node.wire.channels import SWAP_CHANNEL
 
 ANSWER_NS = 3 * NS_PER_S
@@ -53,9 +51,6 @@ class Preflight:
         """Ask all present members. Raises what the strategy raises here."""
         part = self._reconciler.part(stack.tier, family, pick)
         others = [member for member in stack.table.present() if member.id != self._state.id]
-        if family == "balancer" and (old := [it.id for it in others if not has_protocol(it, BALANCERS_PROTOCOL)]):
-            then(dict.fromkeys(old, NO_BALANCERS), True)  # they could not decode the request
-            return
         token = self._state.rng.getrandbits(63)
         silent, due_ns = {member.id for member in others}, self._state.now_ns + ANSWER_NS
         self.open[token] = PendingPreflight(part, not self._reconciler.does_run(stack, part), silent, {}, due_ns, then)

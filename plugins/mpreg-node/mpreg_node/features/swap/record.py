@@ -67,8 +67,8 @@ class Strategies(Struct, frozen=True):
     """The strategies in force, by family, and the swap under way.
 
     `epoch` counts the swaps that were committed; `done` is the id of the last one. `undone` says why the last swap was
-    rolled back. `engine` is the consensus engine, if it was ever swapped. `balancer` is not in `runs`, where an
-    unknown family would make the record unreadable for release 0.3.
+    rolled back. `engine` is the consensus engine, if it was ever swapped. `balancer` is the pool's balancer, which is
+    not in `runs`.
     """
 
     epoch: int = 0

@@ -5,9 +5,6 @@ A hub recomputes soon after a change, and once each `REVIEW_NS`, because not eve
 only changes. This feature also builds the views of the routers, at every node.
 """
 
-from collections.abc import Sequence
-from typing import Protocol
-
 from msgspec import msgpack, structs
 
 from mpreg_core.contracts.gossip import NORMAL, Item
@@ -27,10 +24,10 @@ from mpreg_node.kernel.unverified_quota import TopicQuota
 from mpreg_node.wire.hub_summary import (
     WORD_MAX,
     HubSummary,
-    ServiceSummary,
     bare_member,
     decode_summary,
     listed_nodes,
+    no_services,
     nodes_below,
     protocol_of,
 )
@@ -52,25 +49,11 @@ UNSEEN_NS = 30 * NS_PER_S
 HUBS_QUOTA = TopicQuota(UNHEARD_HUBS_BYTES_MAX, is_for_members=False)
 
 
-class Services(Protocol):
-    """Supplier of the service part of summaries."""
-
-    def own(self, hubs: Sequence[HubSummary]) -> ServiceSummary | None:
-        """Return the services of this hub's summary, given the summaries of the hubs below it."""
-
-    def relayed(self, lower: PoolStack, upper: PoolStack, hub: HubSummary) -> HubSummary:
-        """Another hub's summary, with what the pool below needs of its services."""
-
-    def on_summary(self, stack: PoolStack, hub: HubSummary) -> None:
-        """Handle a newer summary."""
-
-
 class Hierarchy(Feature, Scheduled):
     """Summaries up, summaries down, views for the routers. `_published` is this hub's newest summary."""
 
-    def __init__(self, state: NodeState, services: Services) -> None:
+    def __init__(self, state: NodeState) -> None:
         self._state = state
-        self._services = services
         self._published: HubSummary | None = None
         self._views_ns = 0
         self._refresh_ns = 0
@@ -131,7 +114,7 @@ class Hierarchy(Feature, Scheduled):
         measured = ((entry.member.id, entry.rtt_ns) for entry in stack.table)
         rtts = {node: rtt_ns for node, rtt_ns in measured if rtt_ns is not None and node in present}
         below = {
-            hub: frozenset(summary.ids).union(summary.services.ids if summary.services else ())
+            hub: frozenset(summary.ids)
             for hub, summary in sorted(stack.summaries.items())
             if hub in present and summary.tier != stack.tier
         }
@@ -162,7 +145,6 @@ class Hierarchy(Feature, Scheduled):
             _forget_gone(stack, summary)
             stack.hold_hub(summary)
             stack.items.put(item)
-            self._services.on_summary(stack, summary)
 
     def _version(self) -> Version:
         return self._state.incarnation, self._published.sequence if self._published is not None else 0
@@ -221,7 +203,7 @@ class Hierarchy(Feature, Scheduled):
             capacity=state.settings.capacity,
             ids=listed[: len(ids)],
             failed=listed[len(ids) :],
-            services=self._services.own(of_children),
+            services=no_services(own.hub, own.region),
             protocol_min=min((*(it.protocol_min for it in (own, *of_children)), *map(protocol_of, children))),
         )
 
@@ -235,7 +217,7 @@ class Hierarchy(Feature, Scheduled):
         seen, is_settled = hubs_in(upper), self._state.now_ns - upper.entered_ns >= UNSEEN_NS
         for name, summary in sorted(seen.items()):
             if name != self._state.id:
-                self._relay(lower, self._services.relayed(lower, upper, summary.relayed()), is_settled=is_settled)
+                self._relay(lower, summary.relayed(), is_settled=is_settled)
         if is_settled:
             for name, held in sorted(lower.summaries.items()):
                 if name not in seen and held.is_present and lower.table.get(name) is None:
@@ -249,8 +231,7 @@ class Hierarchy(Feature, Scheduled):
         """
         held = lower.summaries.get(relayed.hub)
         relayed = relayed.seen_as(lower.table.member(relayed.hub))  # the pool below may know better
-        is_other = held is not None and _revisable(relayed) != _revisable(held)
-        if held is not None and relayed.version[:2] == held.version[:2] and is_other:
+        if held is not None and relayed.version[:2] == held.version[:2] and relayed.status != held.status:
             relayed = structs.replace(relayed, word=min(held.word + 1, WORD_MAX))
         if is_settled and held is not None and relayed.version < held.version and not relayed.is_same(held):
             relayed = structs.replace(relayed, incarnation=held.incarnation + 1)
@@ -262,11 +243,6 @@ class Hierarchy(Feature, Scheduled):
 def hub_item(summary: HubSummary, origin: NodeId, born_ms: int) -> Item:
     """A hub's summary as an item."""
     return make_item(f"{HUB}/{summary.hub}", msgpack.encode(summary), origin, born_ms, NORMAL)
-
-
-def _revisable(it: HubSummary) -> tuple[object, ...]:
-    """Return the fields in which two relayed copies of one version may differ."""
-    return it.status, it.services, it.protocol_min
 
 
 def _forget_gone(stack: PoolStack, new: HubSummary) -> None:

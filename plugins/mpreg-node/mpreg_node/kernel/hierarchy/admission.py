@@ -5,7 +5,7 @@ from msgspec import msgpack
 from mpreg_core.contracts.members import Member
 from mpreg_core.frames.codec import FrameError
 from mpreg_core.ids import LOWER_POOL, UPPER_POOL
-from mpreg_core.limits import FRAME_BYTES_MAX, MEMBERS_PER_POOL_MAX, WELCOME_MEMBERS_MAX, WIRE_VERSION
+from mpreg_core.limits import FRAME_BYTES_MAX, MEMBERS_PER_POOL_MAX, PROTOCOL_VERSION, WELCOME_MEMBERS_MAX, WIRE_VERSION
 from mpreg_core.names import tier_name
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.events import MemberIdContested
@@ -17,6 +17,7 @@ from mpreg_node.kernel.member_table import is_credible, listens_at
 from mpreg_node.kernel.pacer import Pacer
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.wire.hub_summary import protocol_of
 
 PAGE_BYTES_MAX = FRAME_BYTES_MAX * 7 // 8
 """Limit of the member records and items in a `Welcome`. The rest of the frame is for its other fields."""
@@ -98,6 +99,8 @@ class Admission:
             return "federation", reason, "set federation.name"
         if hello.wire != WIRE_VERSION:
             return "wire", f"expected wire version {WIRE_VERSION}, got {hello.wire}", "upgrade"
+        if refusal := too_old(member):
+            return refusal
         if stack is None or wants not in (UPPER_POOL[member.tier], LOWER_POOL[member.tier]):
             reason = (
                 f"{settings.id} is of tier {tier_name(settings.tier)} and has no {wants} pool "
@@ -131,6 +134,14 @@ class Admission:
         if reason := self._limit.refusal(member, children_of(stack)):
             return "full", reason, "join another hub, or raise the limit of that one in its section `hubs`"
         return None
+
+
+def too_old(member: Member) -> tuple[str, str, str] | None:
+    """Return the code, the reason and a hint if a node's release cannot work beside this one."""
+    if protocol_of(member) >= PROTOCOL_VERSION:
+        return None
+    reason = f"expected mpreg 0.5.0 or later at {member.id}, got {member.version}"
+    return "wire", reason, "upgrade through 0.5.0: all nodes must run it before any runs a later release"
 
 
 def _page(stack: PoolStack, held: Member | None) -> list[Member]:

@@ -21,6 +21,7 @@ from mpreg_core.limits import WIRE_VERSION
 from mpreg_core.names import Endpoint, tier_name
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.frames import Goodbye, Hello, NodeHere, Refused, Welcome, WhoIsThere
+from mpreg_node.kernel.hierarchy.admission import too_old
 from mpreg_node.kernel.hierarchy.host_names import HostNames, is_loopback
 from mpreg_node.kernel.hierarchy.known_hubs import KnownHubs
 from mpreg_node.kernel.hierarchy.overcommit import placement
@@ -312,6 +313,10 @@ class Joiner(Timer):
         for member in welcome.members:
             if member.id == source:
                 state.check_owner(source, member)
+                if refusal := too_old(member):
+                    self._decline(sender, welcome.pool)
+                    self.on_refused(source, Refused(state.upper, *refusal, token=welcome.token))
+                    return
         self._learn_hubs(welcome)
         if welcome.token == self._token:
             if not self._welcomed_by:  # a move to another hub must not hide the keys of programs that run
@@ -352,7 +357,7 @@ class Joiner(Timer):
         return any(each.id == home and each.status == "alive" and not each.draining for each in welcome.members)
 
     def _decline(self, sender: Endpoint, pool: PoolId) -> None:
-        """Leave a pool that admitted this node after another one did.
+        """Leave a pool that has admitted this node, and that this node does not enter.
 
         The `Goodbye` uses the connection of the `Welcome`, because the addresses in that may be forged.
         """

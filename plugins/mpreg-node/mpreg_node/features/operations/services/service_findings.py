@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, NS_PER_S, PARTS
 from mpreg_core.api.clusters import NODE_SERVICE
-from mpreg_node.features.operations.compat import failed_node_in
 from mpreg_node.features.operations.finding import Finding, listed, subjects
 from mpreg_node.features.operations.findings import summed_up
 from mpreg_node.features.operations.kinds import UNSEEN, finding_of
@@ -176,7 +175,7 @@ def _of_instances(kind: str, service: str, wall_ms: int, groups: Sequence[Instan
     nodes, reasons, unseen = set[str](), set[str](), set[str]()
     for it in groups:
         if not it.healthy and it.reason and (it.instances or it.region not in served):
-            failed = it.failed_node or failed_node_in(it.reason)
+            failed = it.failed_node
             name = f"{it.sample}, lost at {it.hub}" if it.hub and not (it.instances or failed) else it.sample
             nodes.add(failed or it.hub)
             reasons.add(f"{name}: {it.reason}")

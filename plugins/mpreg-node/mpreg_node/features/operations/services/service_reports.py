@@ -20,7 +20,7 @@ Rate: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
 class ServiceReport(Struct, frozen=True, array_like=True):
     """The rate of each `ShedOutcome` among the requests from `node`, and its instances that fail all their requests.
 
-    `waiting` and `waited_ms` are the node's `Backlog`. A node of 0.3.0 ignores them, and does not pass them on.
+    `waiting` and `waited_ms` are the node's `Backlog`.
     """
 
     node: Name

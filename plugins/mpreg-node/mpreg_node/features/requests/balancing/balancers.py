@@ -8,16 +8,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple, TypeAlias
 
-from msgspec import UNSET, Struct, ValidationError, convert
+from msgspec import Struct, ValidationError, convert
 
 from mpreg_balancer_nearest.plugin import SPEC
 from mpreg_core.contracts.balancer import Balancer, BalancerContext
 from mpreg_core.contracts.events import StateChanged, StrategyFailed
-from mpreg_core.contracts.members import Member
 from mpreg_core.errors import InvalidInputError, PluginError, UnknownStrategyError, in_words
 from mpreg_core.ids import Family, PoolTier
 from mpreg_core.names import BODY, INTERNAL, PARTS
-from mpreg_node.compat.peers import REQUIRED_BALANCERS_PROTOCOL, nodes_before
 from mpreg_node.config.decode import field_types
 from mpreg_node.config.quantities import with_plain_numbers
 from mpreg_node.config.redact import secrets_in
@@ -28,7 +26,7 @@ from mpreg_node.features.requests.balancing.views import RequestView, Routed
 from mpreg_node.kernel.bindings import Chosen, NodeBindings, StrategyBinding, part_of
 from mpreg_node.kernel.feature import Feature, Problem
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 
 BalancerRunner: TypeAlias = Balancer
 """A balancer that keeps the contract and never raises: the default itself, or another one behind a guard."""
@@ -121,12 +119,6 @@ class Balancers(Feature):
         it.tell("on_start", call.view)
         return call
 
-    def why_too_old(self, service: str, member: Member) -> str:
-        """Say why a next hop must not get the requests of a service. Empty if it may."""
-        if not self.selected(service).is_required or has_protocol(member, REQUIRED_BALANCERS_PROTOCOL):
-            return ""
-        return f"the node {member.id} runs a release before 0.5, which has no required balancers: update it"
-
     def forget(self, service: str) -> None:
         """Drop the runner of a service that is no longer in use."""
         self._runners.pop(service, None)
@@ -188,11 +180,6 @@ class Balancers(Feature):
         """Implements `CheckBalancer`."""
         if policy.balancer:
             self.bind(*policy.named_balancer())
-        if policy.require_balancer is not UNSET and (older := nodes_before(self._state, REQUIRED_BALANCERS_PROTOCOL)):
-            raise InvalidInputError(
-                f"`require_balancer` needs release 0.5 at all nodes, but {older[0]} is older, and would ignore the "
-                "policy: update it, or leave the key out"
-            )
 
     def bind(self, name: str, options: Mapping[str, Any]) -> StrategyBinding:
         """Return an installed balancer with its options. Raises `InvalidInputError`."""
@@ -302,11 +289,6 @@ class Balancers(Feature):
             f"{node} cannot use balancer {name}, which {named_by} names: {why}"
             for named_by, (name, why) in self._unusable.items()
         ]
-        if required := [service for service, it in self._of_policies.items() if it.is_required]:
-            unusable += (
-                f"{it} runs a release before 0.5, and ignores the balancer that service {required[0]} requires"
-                for it in nodes_before(self._state, REQUIRED_BALANCERS_PROTOCOL)[:1]
-            )
         return [
             Problem(kind, node, texts[0] + (f" (and {len(texts) - 1} more)" if texts[1:] else ""))
             for kind, texts in (("balancer_failed", failed), ("balancer_missing", unusable))

@@ -167,12 +167,6 @@ class Limiter:
         return self.has_slot and not (self.refusal and self.would_refuse)
 
     @property
-    def is_full_of_streams(self) -> bool:
-        """True if only the end of an open stream can free a slot. Another node says so by its refusal."""
-        is_full = self.parallelism.open_streams + self.lent >= self.streams_max
-        return is_full or (self.refusal == "full" and self.would_refuse)
-
-    @property
     def is_congested(self) -> bool:
         """True if the backend has more slow calls than it is known to run at once."""
         return self._load.active > 0 and self._calls >= self.parallelism.window

@@ -10,11 +10,10 @@ from msgspec import Struct
 
 from mpreg_core.ids import NodeId
 from mpreg_core.units import NS_PER_MS
-from mpreg_node.compat.peers import BALANCERS_PROTOCOL
 from mpreg_node.features.requests.capacity.limiter import KNOWN_NS, Limiter
 from mpreg_node.features.requests.health.breakers import CircuitBreakers
 from mpreg_node.features.requests.lifecycle.frames import RoomFrame
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 
@@ -81,5 +80,5 @@ class RoomNotices:
     def _notify(self, service: str, node: NodeId, slots: int) -> None:
         it = self._refused[service, node]
         it.told_ns, it.is_waiting = self._state.now_ns, it.is_waiting and not slots
-        if (member := self._state.member(node)) is not None and has_protocol(member, BALANCERS_PROTOCOL):
+        if (member := self._state.member(node)) is not None:
             self._state.send((member.address,), REQUEST_CHANNEL, "routing", RoomFrame(service, min(slots, SLOTS_MAX)))

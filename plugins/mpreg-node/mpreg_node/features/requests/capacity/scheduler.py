@@ -23,7 +23,6 @@ from mpreg_client.wire import outcomes
 from mpreg_client.wire.reasons import Reason
 from mpreg_core.contracts import balancer
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.compat.peers import BALANCERS_PROTOCOL
 from mpreg_node.features.requests.balancing.gate import Gate
 from mpreg_node.features.requests.balancing.views import CandidateView, RequestView
 from mpreg_node.features.requests.capacity.limiter import Limiter
@@ -38,7 +37,7 @@ from mpreg_node.features.requests.lifecycle.frames import ReplyFrame
 from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
 from mpreg_node.features.requests.routing.locator import Candidate, Locator
 from mpreg_node.features.requests.routing.planner import SEEN
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 
 Start: TypeAlias = Candidate
 """The request is to start an attempt there at once."""
@@ -452,8 +451,6 @@ class Scheduler:
         self, pending: PendingRequest, wait: Wait, resume: Resume, unreachable: Sequence[Candidate]
     ) -> Wait | Refuse:
         self.on_full(pending, wait.limiters)
-        if not self._may_wait(pending, wait):
-            return self._refuse(pending, wait, "full")
         queue, rank = self._queues.of(wait.limiters), self._rank(pending)
         if pending.is_surplus and not self._may_pass(pending, queue, rank):
             return self._refuse(pending, wait, "busy")
@@ -486,17 +483,11 @@ class Scheduler:
         since_ns = min((it.since_ns for it in queue.waiters.heads()), default=self._state.now_ns)
         return RequestView(pending).since_ns + PASSING_ROUND_TRIPS * self.return_ns(pending) < since_ns
 
-    def _may_wait(self, pending: PendingRequest, wait: Wait) -> bool:
-        if self._state.settings.queues_streams or not pending.envelope.credit:
-            return True
-        return not all(it.is_full_of_streams for it in wait.limiters)
-
     def _search_again(self, pending: PendingRequest, unreachable: Sequence[Candidate]) -> Start | Wait | Refuse | None:
         found = self._search(pending, unreachable)
-        if not isinstance(found, Wait):
-            return found
-        self.on_full(pending, found.limiters)
-        return found if self._may_wait(pending, found) else self._refuse(pending, found, "full")
+        if isinstance(found, Wait):
+            self.on_full(pending, found.limiters)
+        return found
 
     def _resume(self, pending: PendingRequest, resume: Resume, found: Start | Refuse | Refusal | None) -> None:
         assert pending.waiter is not None
@@ -530,7 +521,7 @@ class Scheduler:
     def _may_recall(self, pending: PendingRequest) -> bool:
         """Return True if the sender has chosen this node for lack of another, and can take the request back."""
         sender = None if pending.may_spill or pending.previous is None else self._state.member(pending.previous)
-        return sender is not None and has_protocol(sender, BALANCERS_PROTOCOL)
+        return sender is not None
 
     def return_ns(self, pending: PendingRequest) -> int:
         """Return the round trip to the node at which a request would wait if this one refused it."""

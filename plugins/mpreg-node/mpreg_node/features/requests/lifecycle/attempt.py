@@ -34,7 +34,6 @@ class ConnectedClient(Protocol):
     requests: dict[int, str]
     calls: dict[str, None]
     is_closed: bool
-    has_metadata: bool
     caller: tuple[str, str]
 
 

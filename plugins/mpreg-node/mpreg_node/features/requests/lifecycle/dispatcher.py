@@ -7,11 +7,9 @@ from mpreg_client.calls.states import TRANSITIONS
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import Call, CancelCall
 from mpreg_client.wire.reasons import Reason
-from mpreg_core.api.headers import needs_support
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
-from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.registry.instances import HANDLER
 from mpreg_node.features.requests.capacity.scheduler import Refuse, Scheduler, Start
 from mpreg_node.features.requests.lifecycle.admission import AdmissionControl
@@ -119,25 +117,17 @@ class Dispatcher:
 
     def _start(self, pending: PendingRequest, candidate: Candidate) -> NoRoute | None:
         """Start an attempt, unless the candidate has no route."""
-        headers, proxy = pending.envelope.headers, pending.proxy
+        proxy = pending.proxy
         if proxy is not None:
             if isinstance(attempt := proxy.attempt_at(candidate), str):
                 return NoRoute(attempt)
         elif candidate.target is None:
-            if headers and (client := self._old_client(candidate)) and needs_support(headers):
-                return self._pass_over(pending, candidate, outcomes.too_old(f"the instance {client}", "headers"))
             attempt = self._run(pending, candidate)
         else:
             hop = next_hop(self._state, pending.flow, candidate, frozenset(pending.path + pending.search.tried))
             if isinstance(hop, str):
                 self._scheduler.on_no_route(pending, candidate)
                 return NoRoute(hop or outcomes.NO_WAY.when)
-            if (headers or pending.flow.selection) and not has_metadata(hop.member) and pending.metadata:
-                return self._pass_over(
-                    pending, candidate, outcomes.too_old(f"the node {hop.member.id}", pending.metadata)
-                )
-            if self._balancers.has_gates and (why := self._balancers.why_too_old(pending.flow.service, hop.member)):
-                return self._pass_over(pending, candidate, why)
             attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
         attempt.begin()
         if self._balancers.has_observers and attempt.backend is not None:
@@ -152,17 +142,6 @@ class Dispatcher:
             attempt.limit_probe(pending.deadline_ns)
             self._set_timer(pending)
         return None
-
-    def _pass_over(self, pending: PendingRequest, candidate: Candidate, why: str) -> NoRoute:
-        """Note that a candidate is too old for a request, or lies behind a node that is."""
-        pending.errors.old_peer = why
-        self._scheduler.avoid(pending, candidate.key)
-        return NoRoute(outcomes.TOO_OLD.when)
-
-    def _old_client(self, candidate: Candidate) -> str:
-        """Return the name of a local instance if it is a client without `has_metadata`."""
-        client = self._clients.get(candidate.key)
-        return "" if client is None or client.has_metadata or candidate.local is None else candidate.local.id
 
     def _set_timer(self, pending: PendingRequest) -> None:
         """Schedule the hedged request, or after that the end of a probe."""
@@ -249,9 +228,7 @@ class Dispatcher:
             return None
         if (shortcut := self._shortcuts.pick(hop, pending.path)) is None:
             return None
-        flow, upstream = shortcut
-        if not flow.has_metadata and (selection is not None or pending.metadata):
-            return None
+        _, upstream = shortcut
         path, now_ns = upstream.path, self._state.now_ns
         path.carry(len(pending.envelope.payload))
         self._send(

@@ -289,7 +289,7 @@ class TreePath(Struct, frozen=True, array_like=True):
     - `forbidden_by`: the first hub that has shortcuts off.
     - `has_others`: a hub between the two has more than one destination for the flow.
     - `is_encrypted`: a hub encrypts its connections.
-    - `has_metadata`: all hubs know headers, tags and keys. The first hub sets it, and an older one drops it.
+    - `has_metadata`: always true. Without it, a hub of 0.5.0 sends no headers, tags or keys over the shortcut.
     """
 
     relays: Annotated[
@@ -299,7 +299,7 @@ class TreePath(Struct, frozen=True, array_like=True):
     forbidden_by: Name = ""
     has_others: bool = False
     is_encrypted: bool = False
-    has_metadata: bool = False
+    has_metadata: bool = True
 
 
 class Exit(Struct, frozen=True, array_like=True):

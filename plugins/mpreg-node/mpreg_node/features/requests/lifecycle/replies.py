@@ -1,16 +1,12 @@
 """Delivers a reply to a client, a local caller or the previous hop."""
 
-from msgspec import structs
-
-from mpreg_client.wire.error_details import details_of
-from mpreg_client.wire.outcomes import ERRORS, FULL, HANDLER_FAILED, REPLY_DROPPED
+from mpreg_client.wire.outcomes import ERRORS, HANDLER_FAILED, REPLY_DROPPED
 from mpreg_client.wire.parts import INTERRUPTED, service_of
 from mpreg_client.wire.services import EVENTS, RENEW, UNCOUNTED, WATCH
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.ids import NodeId
 from mpreg_core.names import PARTS, Endpoint
-from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.requests.health.breakers import Caller
 from mpreg_node.features.requests.lifecycle.attempt import HERE
 from mpreg_node.features.requests.lifecycle.frames import PartFrame, ReplyFrame
@@ -30,8 +26,6 @@ _OUTCOMES = {code: (code or "ok", ("mpreg_requests_total", (("outcome", code or 
 
 def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) -> None:
     """Deliver the reply of a request. Requests of local callers are counted in the metrics."""
-    if reply.code and _is_unknown_refusal(state, pending, reply):
-        reply = structs.replace(reply, code=HANDLER_FAILED.code, delivered=True, retry_after_ms=0, shed="")
     if pending.previous is not None:
         send_back(state, pending.previous, pending.endpoint, reply)
         return
@@ -89,16 +83,6 @@ def count_call(state: NodeState, key: CallKey, hops: int, latency_ns: int, trace
         state.calls.advance(state.now_ns, state.wall_offset_ns)
     state.calls.batch[key].append(latency_ns)
     state.report(RequestDone(key[0], outcome, hops, latency_ns, trace))
-
-
-def _is_unknown_refusal(state: NodeState, pending: PendingRequest, reply: ReplyFrame) -> bool:
-    """True for an application's 429 on its way to a client or node of 0.2.0, where each status is a handler's error."""
-    if reply.code != FULL.code or not details_of(reply.payload).status:
-        return False
-    if pending.previous is None:
-        return pending.client is not None and not pending.client.has_metadata
-    previous = state.member(pending.previous)
-    return pending.envelope.headers is None if previous is None else not has_metadata(previous)
 
 
 def send_back(state: NodeState, to: NodeId, endpoint: Endpoint | None, reply: ReplyFrame | PartFrame) -> None:

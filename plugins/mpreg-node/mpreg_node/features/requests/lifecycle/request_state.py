@@ -20,7 +20,6 @@ from mpreg_client.calls.states import TRANSITIONS, CallState
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.outcomes import NO_WAY, REFUSED, TOO_OLD, Ending
 from mpreg_client.wire.retries import Failure, is_refusal
-from mpreg_core.api.headers import needs_support
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, HOPS_MAX
 from mpreg_core.names import INTERNAL, Endpoint
@@ -43,8 +42,8 @@ class EarlierErrors(Struct):
     """Of the first handler, kept while another instance is tried."""
     no_route: str = ""
     """The reason for the last hold."""
-    old_peer: str = ""
-    """About the last peer that was too old for the request's `metadata`. It explains a lack of other routes."""
+    unsupported: str = ""
+    """About the last hub whose plugin cannot deliver the request's headers. It explains a lack of other routes."""
 
 
 class StreamTimes(Struct):
@@ -141,13 +140,6 @@ class PendingRequest(Struct):
     """True for a far claim that has nearer instances. Its slot would be idle for two round trips."""
 
     @property
-    def metadata(self) -> str:
-        """The name of what this request has, and a peer without `has_metadata` would drop. Else an empty string."""
-        if self.flow.selection is not None and self.flow.selection.feature:
-            return self.flow.selection.feature
-        return "headers" if needs_support(self.envelope.headers) else ""
-
-    @property
     def is_from_shortcut(self) -> bool:
         """True if a client of another hub has sent it here."""
         return self.previous is None and self.flow.hub is not None
@@ -219,7 +211,7 @@ class PendingRequest(Struct):
     def close(self, attempt: Attempt, reply: ReplyFrame) -> bool:
         """Remove an attempt that has failed. Return True if no attempt remains open."""
         if reply.code == TOO_OLD.code and not reply.delivered:
-            self.errors.old_peer = reply.message
+            self.errors.unsupported = reply.message
         if reply.delivered and not self.errors.in_doubt:
             self.errors.in_doubt = reply.message or reply.code
         self.attempts = tuple([each for each in self.attempts if each is not attempt])

@@ -253,8 +253,7 @@ class Requests(Feature):
     def on_closed(self, source: Endpoint) -> None:
         """Cancel the streams of a node's own program, whose connection has ended. If it lives, it resumes them."""
         for pending in self.parts.of_program_at(source):
-            if self._state.settings.cancels_lost_streams:
-                self.dispatcher.cancel(pending.attempts[0])
+            self.dispatcher.cancel(pending.attempts[0])
             self.parts.interrupt(pending.id)
 
     def _cancel(self, pending: PendingRequest) -> None:
@@ -647,8 +646,8 @@ class Requests(Feature):
         """Add to an error what earlier hops need for their own decisions."""
         if was_retried:
             error = structs.replace(error, was_retried=True)
-        if pending.errors.old_peer and error.code == outcomes.NO_WAY.code and not (error.delivered or error.reason):
-            error = pending.refusal(self._state.id, outcomes.TOO_OLD, pending.errors.old_peer)
+        if pending.errors.unsupported and error.code == outcomes.NO_WAY.code and not (error.delivered or error.reason):
+            error = pending.refusal(self._state.id, outcomes.TOO_OLD, pending.errors.unsupported)
         if error.code == outcomes.NO_WAY.code and pending.previous and self.hold_policy.is_transient(pending):
             error = structs.replace(error, is_transient=True)
         is_unknown = error.code == outcomes.NO_WAY.code and not (error.delivered or error.is_transient)

@@ -4,7 +4,6 @@ from mpreg_core.errors import did_you_mean
 from mpreg_core.names import INTERNAL, PARTS
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.access.authorization import at_least
-from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
 from mpreg_node.kernel.state import NodeState
@@ -40,6 +39,6 @@ class Suggestions:
         if pending.previous is None:
             return self._state.upper != "local"
         node, identity = self._state.member(pending.previous), pending.envelope.identity
-        if node is None or node.tier != "cluster" or not has_metadata(node):  # an older one drops the identity
+        if node is None or node.tier != "cluster":
             return False
         return identity is None or bool(at_least(identity.roles, "viewer"))

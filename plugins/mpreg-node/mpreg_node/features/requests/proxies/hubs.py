@@ -46,7 +46,7 @@ class Hubs:
     def _on_picked(self, hub: NodeId, then: Callable[[Picked], None], outcome: Outcome) -> None:
         reply = outcome.reply
         if reply.code == NOT_SERVED.code:
-            picked = Picked([], f"{hub} runs an older release, or lacks the plugin gateway; upgrade it")
+            picked = Picked([], f"{hub} lacks the plugin gateway; install it there")
         elif reply.code:
             picked = Picked([], f"{hub} picked no instance: {reply.message or reply.code}", reply.code == "timeout")
         else:

@@ -5,10 +5,8 @@ from typing import NamedTuple, TypeAlias
 from msgspec import structs
 
 from mpreg_client.wire.frames import RequestEnvelope
-from mpreg_client.wire.outcomes import too_old
 from mpreg_core.api.clusters import ProxyOptions
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.requests.capacity.search import Search
 from mpreg_node.features.requests.health.breakers import Backend
 from mpreg_node.features.requests.lifecycle.frames import RequestFrame
@@ -81,10 +79,6 @@ class Picks:
         to = hop.member.id
         if hop.member.tier == "cluster":
             return ""
-        if flow.selection is not None and flow.selection.feature and not has_metadata(hop.member):
-            return too_old(f"the node {to}", flow.selection.feature)
-        if self._balancers.has_gates and (why := self._balancers.why_too_old(flow.service, hop.member)):
-            return why
         route = RequestFrame.of(
             listener, hop.flow, RequestEnvelope(b"", 0, listener), request.path, hops_left=request.hops_left
         )

@@ -81,7 +81,7 @@ class Demand(Struct, frozen=True, gc=False):
     def selected(self, groups: Iterable[InstanceGroup]) -> list[InstanceGroup]:
         """Return the groups that may serve this demand, as they count for it."""
         if (it := self.selection) is not None:
-            groups = (group for group in groups if it.has(group.labels) and not (group.is_opaque and it.feature))
+            groups = (group for group in groups if it.has(group.labels))
         return [self._counted(group) for group in groups]
 
     def confined(self, region: Region) -> Demand:
@@ -228,11 +228,11 @@ class Planner:
             offers = [offer for offer in offers if offer.stack.tier == state.lower and not offer.is_uplink]
         choices = list(self._local(service, demand))
         members = [choice for offer in offers for choice in self._remote(service, offer, demand)]
-        fallbacks = [] if demand.scope == "here" else list(self._truncated_summaries(service, demand))
+        fallbacks: list[BackendChoice] = []
         is_partial = False
         if selection.feature:
             fallbacks += _unresolved(offers, demand)
-            is_partial = any(_lacks_labels(it, demand) and not it.is_opaque for each in offers for it in each.groups)
+            is_partial = any(_lacks_labels(it, demand) for each in offers for it in each.groups)
         parent = state.parent if demand.scope not in ("here", "below") and not demand.is_confined else None
         up = [] if parent is None else [self._default_route(parent, demand)]
         is_leaf = state.upper == "local"
@@ -362,19 +362,6 @@ class Planner:
             rtt_ns=inf,
         )  # fmt: skip
 
-    def _truncated_summaries(self, service: str, demand: Demand) -> Iterator[BackendChoice]:
-        """The hubs of an older release whose summary was cut, and may lack the service."""
-        for stack in self._state.lowest_first():
-            if demand.scope == "below" and stack.tier != self._state.lower:
-                continue
-            for name, hub in sorted(stack.summaries.items()):
-                is_cut = hub.services is not None and hub.services.names and service not in hub.services.services
-                if not is_cut or not hub.is_present or stack.table.get(name) is None or name == self._state.id:
-                    continue
-                assert hub.services is not None
-                if hub.services.may_have(service) and (not demand.is_confined or hub.region == demand.region):
-                    yield BackendChoice(name, (SEEN, inf, inf), hub.region, target=Target(hub=name, region=hub.region))
-
 
 def _locality(choice: BackendChoice, selection: Selection) -> str:
     """Return the same for backends whose latencies compare. Models differ, and those behind a member are not known."""
@@ -416,7 +403,7 @@ def _target(offer: Advertisement) -> Target:
 
 
 def _unresolved(offers: Iterable[Advertisement], demand: Demand) -> Iterator[BackendChoice]:
-    """Yield the members with instances whose labels are unknown here. Each knows more, or leads to a node too old."""
+    """Yield the members with instances whose labels are unknown here. Each of them knows more."""
     for offer in offers:
         regions = (it.region for it in offer.groups if _lacks_labels(it, demand))
         if region := next((it for it in regions if not demand.is_confined or it == demand.region), None):
@@ -426,7 +413,7 @@ def _unresolved(offers: Iterable[Advertisement], demand: Demand) -> Iterator[Bac
 
 
 def _lacks_labels(group: InstanceGroup, demand: Demand) -> bool:
-    return group.live > 0 and (group.is_opaque or len(group.labels) < len(demand.dimensions))
+    return group.live > 0 and len(group.labels) < len(demand.dimensions)
 
 
 def _level_regions(choices: Sequence[BackendChoice]) -> None:

@@ -10,10 +10,8 @@ from typing import NamedTuple
 
 from msgspec import structs
 
-from mpreg_core.contracts.members import Member
 from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.limits import HOPS_MAX, RELAYS_MAX, SHORTCUTS_MAX
-from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.requests.lifecycle.frames import (
     NO_ENVELOPE,
     Exit,
@@ -26,11 +24,8 @@ from mpreg_node.features.requests.lifecycle.frames import (
 )
 from mpreg_node.features.requests.routing.locator import Locator
 from mpreg_node.features.requests.routing.next_hop import NextHop, next_hop
-from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.wire.channels import REQUEST_CHANNEL
-
-SINCE_PROTOCOL = 4
-"""The version of `CORE_PROTOCOL` from which nodes answer a `RouteQuery`, and follow `RequestFrame.route`."""
 
 
 class Split(NamedTuple):
@@ -72,8 +67,6 @@ class RouteQueries:
 
     def objection(self, hop: NextHop) -> str:
         """Return why no shortcut may replace a hop, or an empty string."""
-        if not knows_shortcuts(hop.member):
-            return f"{hop.member.id} runs an earlier release"
         if not self._state.settings.keeps_connections:  # replies come back on the request's connection
             return f"{self._state.id} has network.connection_pooling off"
         if hop.stack.tier in self._state.settings.relays:
@@ -152,11 +145,6 @@ class RouteQueries:
         standbys = (
             Waypoint(it.id, it.address.host, it.address.routing)
             for it in (stack.table.present() if stack is not None else ())
-            if it.stands_by_for is not None and it.status == "alive" and not it.draining and has_metadata(it)
+            if it.stands_by_for is not None and it.status == "alive" and not it.draining
         )
         return (self._me(), *sorted(standbys, key=lambda it: it.id))[:RELAYS_MAX]
-
-
-def knows_shortcuts(member: Member) -> bool:
-    """Return False for a node of a release without shortcuts."""
-    return has_protocol(member, SINCE_PROTOCOL)

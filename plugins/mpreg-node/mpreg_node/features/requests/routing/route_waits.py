@@ -71,4 +71,4 @@ def _is_final(pending: PendingRequest, refusal: ReplyFrame) -> bool:
     if refusal.reason is Reason.DRAINING and (pending.previous is not None or pending.flow.node is not None):
         return True
     errors = pending.errors
-    return bool(pending.search.spillover or errors.of_handler or errors.old_peer or pending.failed_at)
+    return bool(pending.search.spillover or errors.of_handler or errors.unsupported or pending.failed_at)

@@ -50,7 +50,6 @@ class HubFlow(Flow[SourceRoute, ExitScope]):
         self.exits: Sequence[Exit] = ()
         self.offered_ns = self.query_ns = 0  # the latter: the earliest time of the next query
         self.is_resolved = False  # the tree has responded to a query
-        self.has_metadata = False  # as in `TreePath`, for all exits
 
 
 class OpenQuery(NamedTuple):
@@ -143,7 +142,7 @@ class Shortcuts:
         self._expire_queries()
         number = next(self._numbers)
         self._open[number] = OpenQuery(flow, state.now_ns, [])
-        self.queries.send(number, hop, (state.id,), 1.0, TreePath(has_metadata=True))
+        self.queries.send(number, hop, (state.id,), 1.0, TreePath())
 
     def _on_found(self, found: RouteFound) -> None:
         query = self._open.get(found.number)
@@ -163,7 +162,6 @@ class Shortcuts:
             return
         flow.exits = sorted(exits, key=lambda it: (it.request.path, it.request.zone))
         flow.until_ns, flow.has_others = sent_ns + LEASE_NS, any(it.tree.has_others for it in exits)
-        flow.has_metadata = all(it.tree.has_metadata for it in exits)
         self._choose(flow)
 
     def _on_path(self, path: SourceRoute) -> None:

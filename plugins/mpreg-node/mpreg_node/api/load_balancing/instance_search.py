@@ -8,7 +8,7 @@ from mpreg_client.wire.selectors import selector_of
 from mpreg_core.api.headers import encode_headers
 from mpreg_core.errors import NoRouteError
 from mpreg_core.units import MS_PER_S
-from mpreg_node.api.compat.load_balancer import Attempt, LoadBalancer
+from mpreg_node.api.load_balancing.load_balancer import Attempt, LoadBalancer
 from mpreg_node.features.requests.lifecycle.frames import FlowKey, RequestFrame
 from mpreg_node.features.requests.proxies.messages import NoRoom
 from mpreg_node.features.requests.proxies.picks import RouteState

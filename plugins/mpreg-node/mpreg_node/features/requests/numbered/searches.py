@@ -10,9 +10,9 @@ from msgspec import Struct, structs
 from mpreg_client.wire import outcomes
 from mpreg_node.features.requests.capacity.scheduler import Refuse, Start
 from mpreg_node.features.requests.capacity.search import Search
-from mpreg_node.features.requests.compat.attempts import NumberedAttempts
 from mpreg_node.features.requests.health.breakers import Backend
 from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
+from mpreg_node.features.requests.numbered.attempts import NumberedAttempts
 from mpreg_node.features.requests.proxies.calls import Parts
 from mpreg_node.features.requests.proxies.messages import NoRoom
 from mpreg_node.features.requests.proxies.picks import Pick, RouteState
@@ -40,7 +40,7 @@ class NumberedSearch(Struct):
 
 
 class NumberedSearches:
-    """`api/compat/instance_search.py` documents the methods."""
+    """`api/load_balancing/instance_search.py` documents the methods."""
 
     def __init__(self, parts: Parts, attempts: NumberedAttempts) -> None:
         self._state, self._picks, self._attempts = parts.state, parts.picks, attempts

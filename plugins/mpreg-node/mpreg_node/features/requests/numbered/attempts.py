@@ -1,4 +1,4 @@
-"""The attempts of `LoadBalancer` and `InstanceSearch`, by number. `api/compat` documents the methods."""
+"""The attempts of `LoadBalancer` and `InstanceSearch`, by number. `api/load_balancing` documents the methods."""
 
 from collections import Counter
 from collections.abc import Callable, Sequence

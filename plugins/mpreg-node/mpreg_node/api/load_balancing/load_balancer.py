@@ -13,9 +13,9 @@ from mpreg_core.units import ns, seconds
 from mpreg_node.api.catalog.cache import MOVING_S
 from mpreg_node.api.proxied_request import check_result
 from mpreg_node.api.running_node import RunningNode
-from mpreg_node.features.requests.compat.attempts import Verdict
 from mpreg_node.features.requests.health.breakers import Result
 from mpreg_node.features.requests.lifecycle.frames import FlowKey
+from mpreg_node.features.requests.numbered.attempts import Verdict
 from mpreg_node.features.requests.proxies.messages import Report
 from mpreg_node.features.requests.proxies.picks import Pick, RouteState
 from mpreg_node.features.requests.routing.hold_policy import GONE_NS, LOST_NS, WAITS_NS

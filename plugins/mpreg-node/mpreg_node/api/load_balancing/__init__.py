@@ -1,0 +1,1 @@
+"""The API for proxies that make each attempt themselves."""
