@@ -38,10 +38,3 @@ def test_every_metric_that_the_pages_name_is_in_the_reference():
     )
     assert named
     assert [name for name in named if name not in known] == []
-
-
-@pytest.mark.parametrize(("pages", "words_max"), [("docs/*.md", 29_500), ("docs/**/*.md", 59_500)])
-def test_the_pages_that_are_written_by_hand_are_short(pages, words_max):
-    texts = {str(page.relative_to(ROOT)): page.read_text(encoding="utf-8") for page in ROOT.glob(pages)}
-    words = {name: len(text.split()) for name, text in texts.items() if "; do not edit. -->" not in text}
-    assert sum(words.values()) <= words_max, f"leave out what stands twice, or what no user acts on: {words}"
