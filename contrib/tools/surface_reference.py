@@ -93,7 +93,7 @@ ADVICE = {
     "compacted": "The changes are too old. Read the keys, then watch from the revision of that response.",
     "unauthenticated": "Send a valid token: `mpreg token issue` makes one. Check the clocks if the token is new.",
     "federation": "The hub belongs to another federation. Correct the hub's address, or the argument `federation`.",
-    "wire": "The client and the hub are too far apart in version. Update the older one.",
+    "wire": "The client, the hub or a plugin is too old. [Upgrade](../upgrade.md) it.",
     "forbidden": "Use a token with a stronger role.",
     "invalid": "Correct the argument that the message names.",
     "unavailable": "Retry at another node, or later.",
