@@ -56,6 +56,8 @@ class Vault:
 class Program(Federation):
     """Takes the lock again and again. `turns` has for each time: begin, end, the token, and if it froze meanwhile."""
 
+    propose = fetch_members = discover = register = deregister = heartbeat = maintenance = catalog = _report_load = None
+
     def __init__(self, name, world, vault, seed):
         self.name, self.world, self.vault, self.rng = name, world, vault, Random(f"{seed}/{name}")
         self.loop = Loop(world, self.rng.uniform(-2e-4, 2e-4))

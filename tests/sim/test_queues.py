@@ -215,7 +215,7 @@ def test_a_put_that_waited_at_a_frozen_hub_is_not_kept_again(fleet, engine, key,
 @pytest.mark.slow
 @pytest.mark.parametrize(("key", "may_fail", "counts"), [("", True, True), ("k", True, False), ("k", False, True)])
 def test_a_late_ack_frees_no_job_of_a_key_while_another_worker_has_the_one_before(fleet, key, may_fail, counts):
-    """A worker of an older version would not hear that its acknowledgement was refused."""
+    """A hub that has moved a job to the dead letters does not read a refusal of its acknowledgement."""
     fed = region(fleet, clusters=0)
     assert ask(fed, "r-us", put(b"a", key=key)) == Kept()
     late = End(ask(fed, "l-us-1", take(within_ms=500)).jobs[0].id, 1, may_fail=may_fail)

@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 from bad_days import HUBS, LEAF, Connection, Day
 
-from mpreg_core.errors import InvalidInputError, UnavailableError
+from mpreg_core.errors import UnavailableError
 from mpreg_node.api.state import watch_catchup
 from mpreg_node.api.state import watches as watching
 from mpreg_node.crdt import tombstones
@@ -169,26 +169,6 @@ def test_a_removal_is_shown_though_the_new_hub_never_had_the_value(day):
     day.world.network.heal()
     day.run(40, until=lambda: len(watch.values) == len(watch.changes) == 2)
     assert (watch.values, watch.changes) == ([2, None], [("k/1", 2), ("k/1", None)])
-
-
-def test_a_watch_goes_on_at_a_hub_of_an_older_release(day):
-    done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
-    watch, old = Watching(day, FIRST), day.process(SECOND).keys
-    look = old.look
-
-    async def look_as_before(call):
-        if call.seen is not None:
-            raise InvalidInputError("mpreg.watch: Object contains unknown field `seen`")
-        answer = await look(call)
-        answer.pool, answer.ranks, answer.settled, answer.newest = "", [], 0, 0
-        return answer
-
-    old.look = look_as_before
-    watch.move(SECOND)
-    day.world.crash(FIRST)
-    done(day, at(day, SECOND).delete("k/1", scope=SCOPE))
-    day.run(10)
-    assert (watch.values, watch.changes) == ([1, None], [("k/1", 1), ("k/1", None)])
 
 
 @pytest.mark.slow

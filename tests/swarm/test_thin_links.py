@@ -3,7 +3,6 @@
 import pytest
 from swarm.transfers import Sites, measure
 
-from mpreg_core import InvalidInputError
 from mpreg_core.toolbox import ItemFetcher
 from mpreg_node.api.state.linearizable import LinearizableAccess
 
@@ -55,15 +54,12 @@ def test_a_catch_up_without_gossip_reads_each_key_once_and_resumes_after_a_break
 
 
 @pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1")])
-@pytest.mark.parametrize(("is_older", "expected"), [(False, [True, True]), (True, [True, False, False])])
-def test_a_forwarded_write_returns_its_large_value(federation, monkeypatch, is_older, expected):
+def test_a_forwarded_write_returns_its_large_value(federation, monkeypatch):
     sites, value, asked, act = Sites(federation, [], 0, False), {"text": "x" * 5_000}, [], LinearizableAccess.act
 
     async def noting(self, call, caller=""):
         if caller:
             asked.append(call.no_echo)
-        if call.no_echo and is_older:
-            raise InvalidInputError("Object contains unknown field `no_echo`")
         return await act(self, call, caller)
 
     monkeypatch.setattr(LinearizableAccess, "act", noting)
@@ -72,4 +68,4 @@ def test_a_forwarded_write_returns_its_large_value(federation, monkeypatch, is_o
     how = {"scope": "federation", "consistency": "linearizable"}
     for _ in range(2):
         assert federation.call(sites.far, lambda node: node.state.put("k", value, **how)).value == value
-    assert asked == expected
+    assert asked == [True, True]

@@ -46,7 +46,7 @@ def test_readers_wait_for_a_frozen_node_together_and_share_equal_queries(federat
     frozen.process.pause()
     federation.call(federation.hubs[0], read_all)
     assert federation.now_s - began_s < ALL_S
-    assert [(it.unreachable, it.older) for it in found] == [([frozen.name], [])] * 8
+    assert [it.unreachable for it in found] == [[frozen.name]] * 8
     assert len({id(it) for it in found}) == 4
 
 
@@ -56,7 +56,7 @@ def test_the_nodes_behind_a_frozen_hub_are_named(federation):
     for hub in federation.hubs[-2:]:
         hub.process.pause()
     found = federation.call(federation.hubs[0], collect)
-    assert (found.unreachable, found.older) == ([it.name for it in federation.hubs[-2:]], [])
+    assert found.unreachable == [it.name for it in federation.hubs[-2:]]
 
 
 @pytest.mark.parametrize("service", ["pay", ""])

@@ -23,8 +23,6 @@ from msgspec import structs
 from mpreg_client.calls.handlers import adapt
 from mpreg_client.calls.requests import run_request
 from mpreg_client.catalog.registrations import ClientRegistrations
-from mpreg_client.compat.hubs import lacks_service, return_unread_jobs
-from mpreg_client.connection.compat import must_poll, poll_until_ready
 from mpreg_client.connection.environment import default_hubs, default_name, default_tls, default_token
 from mpreg_client.connection.hub_connection import HubConnection
 from mpreg_client.connection.hub_selection import HubSelector
@@ -85,7 +83,6 @@ from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_client.wire.retries import Failure, Retry, decide_retry
 from mpreg_client.wire.selectors import selector_of, tags_of
-from mpreg_client.wire.services import WORK
 from mpreg_core.api.affinity import Affinity, with_affinity
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
@@ -109,7 +106,6 @@ from mpreg_core.errors import (
     PayloadTooLargeError,
     ServiceError,
     UnavailableError,
-    WrongVersionError,
     did_you_mean,
 )
 from mpreg_core.limits import MESSAGE_BYTES_MAX, NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX, STREAMS_OPEN_MAX
@@ -152,6 +148,7 @@ class Client(Federation):
     :raises UnavailableError: on entering, if no hub responds.
     :raises UnauthenticatedError: on entering, if the hubs refuse the token.
     :raises WrongFederationError: on entering, if the hubs belong to another federation.
+    :raises WrongVersionError: on entering, if only hubs of a release before 0.5.0 respond.
 
     Example::
 
@@ -291,7 +288,6 @@ class Client(Federation):
 
     async def _give_jobs_back(self) -> None:
         with anyio.move_on_after(GIVE_BACK_S, shield=True):
-            await self._attached.hear_late_answers()
             await self._queue_channel.close()
 
     async def __aexit__(self, *error: Any) -> bool | None:
@@ -349,7 +345,7 @@ class Client(Federation):
             `ServiceError` its class and fields.
         :raises ReplyTypeError: the reply is not of the type `reply`.
         :raises PayloadTooLargeError: the payload is too large; use `request_body`.
-        :raises WrongVersionError: a hub on the route, or the instance, is too old for an option.
+        :raises WrongVersionError: the plugin that calls a registered instance cannot pass the `headers` on.
 
         Example::
 
@@ -598,7 +594,6 @@ class Client(Federation):
         :param timeout: seconds to wait for the hub's response.
         :raises InvalidInputError: the name is invalid, the handler is not such an async function, its type cannot be
             validated, or `concurrency` is not a positive integer.
-        :raises WrongVersionError: the hub is too old for `tags`.
 
         Example::
 
@@ -713,8 +708,6 @@ class Client(Federation):
         try:
             return await fetch(ask, calls.CATALOG, call, Catalog)
         except NotFoundError as error:
-            if lacks_service(error, calls.CATALOG) and name != calls.CATALOG:
-                raise WrongVersionError("the hub has no catalog yet: update it", where=error.where) from None
             error.definite = True
             raise
 
@@ -749,14 +742,14 @@ class Client(Federation):
         """Register or deregister, in order with this client's other calls for the id (`keys/write_order.py`)."""
         key, attached = f"{calls.CLUSTERS}/{instance_id}", self._attached
 
-        async def send(window: calls.Window | None, left_s: float) -> T:
-            call.window, link = window or msgspec.UNSET, attached.link
+        async def send(window: calls.Window, left_s: float) -> T:
+            call.window, link = window, attached.link
             try:
                 answer: Any = await self._ask(
                     calls.CLUSTERS, call, ANYTHING, left_s, idempotent=call.verb == "register"
                 )
             finally:
-                if window is not None and link is not attached.link:  # the previous hub may still get the call
+                if link is not attached.link:  # the previous hub may still get the call
                     self._order.note("pool", key, window.until, IN_DOUBT_MS)
             raise_if_late(answer)
             result: T = msgspec.convert(answer, kind)
@@ -864,12 +857,6 @@ class Client(Federation):
             if waiting.ended.done():  # refused: yield, so that a retry loop cannot starve other tasks
                 await anyio.lowlevel.checkpoint()
             await waiting.ended
-        except BaseException:  # cancelled
-            if isinstance(waiting.message, ClientRequest) and waiting.message.service == WORK:
-                pending.cancelled(
-                    number, partial(return_unread_jobs, self._queue_channel.give_back, waiting.message.payload)
-                )
-            raise
         finally:
             pending.leave(number)
             if path is not None:
@@ -898,14 +885,7 @@ class Client(Federation):
             if error.code == TIME_SPENT.code and waiting.link is not None:
                 waiting.link.check_clock()
         error.definite = error.definite and not waiting.lost
-        if link is None and isinstance(message, ClientRequest) and must_poll(message, waiting.link, error):
-            return await poll_until_ready(partial(self._send_again, message, path), message, waiting.begun_s, error)
         raise error
-
-    async def _send_again(self, request: ClientRequest, path: CallPath | None, left_s: float) -> Any:
-        number, budget_ms = self._attached.pending.new_number(), round(left_s * 1000)
-        request = structs.replace(request, number=number, budget_ms=budget_ms, wait_for_ready=False)
-        return await self._outcome(request, left_s + SPARE_S, again=request.idempotent, path=path)
 
 
 def _may_cut_short(it: ClientRequest) -> bool:

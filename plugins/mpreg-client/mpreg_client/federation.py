@@ -99,8 +99,7 @@ class Federation(MessagesApi, ABC):
             await client.state.put("flags/dark-mode", True)
         """
 
-    # Subclasses of release 0.1.0 lack the methods that raise `NotImplementedError`, so those are not abstract.
-
+    @abstractmethod
     async def propose(self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 10.0) -> Decision:
         """Propose a value for a key, and wait until the consensus engine has decided.
 
@@ -116,8 +115,8 @@ class Federation(MessagesApi, ABC):
             decision = await client.propose("max_load", 0.8)
             assert decision.status == "committed"
         """
-        raise NotImplementedError
 
+    @abstractmethod
     async def fetch_members(self) -> Sequence[MemberSeen]:
         """List the members of the node's pools; for a client, those of its hub.
 
@@ -127,7 +126,6 @@ class Federation(MessagesApi, ABC):
 
             alive = [member.id for member in await client.fetch_members() if member.status == "alive"]
         """
-        raise NotImplementedError
 
     def add_middleware(self, middleware: Middleware) -> None:
         """Wrap each request, message and job that this program sends or handles, for logs, metrics or error reports.
@@ -363,9 +361,11 @@ class Federation(MessagesApi, ABC):
             self._report_load(name, checked)
         await anyio.lowlevel.checkpoint()
 
+    @abstractmethod
     def _report_load(self, service: str, load: Load) -> None:
-        raise NotImplementedError
+        """Pass a checked report on to the hub."""
 
+    @abstractmethod
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
         """List the instances of a service, in the order in which requests prefer them.
 
@@ -379,8 +379,8 @@ class Federation(MessagesApi, ABC):
             for candidate in await client.discover("billing.total", near=Coordinates(48.1, 11.6)):
                 print(candidate.cluster, candidate.region, candidate.why)
         """
-        raise NotImplementedError
 
+    @abstractmethod
     async def register(self, cluster: Cluster) -> Cluster:
         """Register an HTTP application as an instance of its services, or update its registration.
 
@@ -396,8 +396,8 @@ class Federation(MessagesApi, ABC):
             shop = Cluster(id="shop-1", services=["shop"], endpoints=["http://127.0.0.1:8000/"], ttl=30)
             print((await client.register(shop)).hub)
         """
-        raise NotImplementedError
 
+    @abstractmethod
     async def deregister(self, cluster: str) -> None:
         """Remove a registration, whichever hub has it.
 
@@ -409,8 +409,8 @@ class Federation(MessagesApi, ABC):
             await client.register(Cluster(id="shop-2", services=["shop"]))
             await client.deregister("shop-2")
         """
-        raise NotImplementedError
 
+    @abstractmethod
     async def heartbeat(
         self, cluster: str, *, load: float | None = None, status: str | None = None, check: str = "", output: str = ""
     ) -> Cluster:
@@ -431,8 +431,8 @@ class Federation(MessagesApi, ABC):
             await client.register(Cluster(id="shop-3", services=["shop"], ttl=30))
             assert (await client.heartbeat("shop-3", load=0.4)).load == 0.4
         """
-        raise NotImplementedError
 
+    @abstractmethod
     async def maintenance(self, cluster: str, reason: str | None) -> Cluster:
         """Take a registered application out of rotation, or put it back.
 
@@ -449,8 +449,8 @@ class Federation(MessagesApi, ABC):
             assert (await client.maintenance("shop-4", "new disk")).status == "unhealthy"
             await client.maintenance("shop-4", None)
         """
-        raise NotImplementedError
 
+    @abstractmethod
     async def catalog(
         self,
         name: str = "",
@@ -477,7 +477,6 @@ class Federation(MessagesApi, ABC):
             page = await client.catalog(limit=100)
             print([service.name for service in page.services], page.next, page.unreachable)
         """
-        raise NotImplementedError
 
     async def services(
         self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None

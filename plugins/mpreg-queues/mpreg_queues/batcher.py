@@ -1,7 +1,7 @@
 """Batches enqueued jobs into pages, and proposes these."""
 
 from collections import deque
-from itertools import islice, repeat
+from itertools import repeat
 
 from mpreg_client.wire.jobs import DEAD_LETTER_SUFFIX, JOBS_MAX, PLACES_MAX, NewJob
 from mpreg_core import InvalidInputError, MpregError, NoQuorumError, OverloadedError
@@ -115,7 +115,7 @@ class EnqueueBatcher:
         jobs = [job for job, _ in proposed.jobs]
         self.bytes -= total_size(jobs)
         deliveries = before.deliveries
-        if consumers and not queue.ready and not queue.unconfirmed and _suit_all(jobs, consumers):
+        if consumers and not (queue.ready or queue.unconfirmed or any(job.key or job.delay_ms for job in jobs)):
             deliveries = deliveries | self._deliver_with_page(consumers, before, len(jobs), proposed.change)
         page = Page(before.number, queue.name, (*before.jobs, *jobs), deliveries, before.former)
         self._consensus.propose(f"{PAGE_PREFIX}{slot.number}", encode(page), slot.page_index, proposed)
@@ -173,13 +173,6 @@ class EnqueueBatcher:
             error = OverloadedError("the pool's consensus engine has no room for more jobs", where=pool)
         for _, pending in proposed.jobs:
             pending.fail(error)
-
-
-def _suit_all(jobs: list[Job], consumers: deque[Consumer]) -> bool:
-    """True if each worker that is next in line can have any of these jobs at once."""
-    if any(job.key or job.delay_ms for job in jobs):
-        return False
-    return not any(job.headers for job in jobs) or all(it.take.has_headers for it in islice(consumers, len(jobs)))
 
 
 def _size(job: Job) -> int:

@@ -41,8 +41,6 @@ from mpreg_core import (
     OverloadedError,
     ns,
 )
-from mpreg_core.api.headers import needs_support
-from mpreg_core.errors import WrongVersionError
 from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
@@ -467,11 +465,7 @@ class QueueBroker:
                 mover = dead_letter_consumer(self, queue.name, self._state.now_ns)
                 claims.append((mover, slot.page.number, sorted(is_dead)))
                 positions = [each for each in positions if each not in is_dead]
-            if not take.has_headers and any(needs_support(slot.page.jobs[each].headers) for each in positions):
-                self.job_index.unclaim(slot, slot.page.number, positions)
-                message = f"a job of the queue {queue.name} has headers: update this worker, and the hubs on its route"
-                waiting.popleft().reply(WrongVersionError(message, where=self._state.id))
-            elif positions:
+            if positions:
                 claims.append((waiting.popleft(), slot.page.number, positions))
         if waiting and not queue.is_reading and self._read_ns <= self._state.now_ns and _waits_for_read(queue):
             self._read_barrier([queue], self._advance)

@@ -10,7 +10,6 @@ from typing import Any, TypeAlias
 
 from msgspec import MsgspecError
 
-from mpreg_client.compat.hubs import explain_refusal
 from mpreg_client.wire.jobs import (
     PLACES_MAX,
     Call,
@@ -200,7 +199,7 @@ class Queues(Feature, Timer):
                 message = f"the consensus engine of {broker.consensus.pool} has failed at this node; restart the node"
                 raise UnavailableError(message, where=self._state.id)
             return PendingCall(self, broker, self._begin(broker, call, reply, producer))
-        on_reply = partial(_on_parent_reply, call, reply)
+        on_reply = partial(_on_parent_reply, reply)
         payload = b"\0" + encode(call)
         request = self._context.requests.ask(
             on_reply,
@@ -251,11 +250,10 @@ class PendingCall:
             self._broker.leave(self._taker)
 
 
-def _on_parent_reply(call: Call, reply: Reply, outcome: Outcome) -> None:
+def _on_parent_reply(reply: Reply, outcome: Outcome) -> None:
     """Pass on the response to a forwarded call."""
     response: Any = outcome.reply
     if response.code:
-        error = error_of(response.code, response.message, response.where, delivered=response.delivered)
-        reply(explain_refusal(error, call))
+        reply(error_of(response.code, response.message, response.where, delivered=response.delivered))
     else:
         reply(answers.decode(response.payload[1:]))

@@ -131,8 +131,8 @@ class JobIndex:
             self._clear(slot)
             learned = 0
         queue = self.queue(page.queue)
-        # Compaction drops payloads whose acks have yet to arrive here, and an older hub drops trace headers.
-        if shrunk := [each for each in slot.unfinished if not page.jobs[each].payload or slot.page.jobs[each].headers]:
+        # Compaction drops payloads whose acks have yet to arrive here.
+        if shrunk := [each for each in slot.unfinished if not page.jobs[each].payload]:
             self._add_bytes(queue, sum(size_of(page.jobs[each]) - size_of(slot.page.jobs[each]) for each in shrunk))
         slot.page = page
         if learned < len(page.jobs):

@@ -46,8 +46,7 @@ NO_ORIGINS: Origins = {}
 class Job(Struct, frozen=True, array_like=True, gc=False):
     """A job. The producer chose `id`, for deduplication. `born_ms` is the wall clock of the hub that enqueued it.
 
-    `identity` is the verified producer. A hub of release 0.2 or older drops it and all later fields if it rewrites the
-    page, and one of 0.3 drops `topic`.
+    `identity` is the verified producer.
     """
 
     id: int

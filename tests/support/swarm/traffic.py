@@ -47,7 +47,7 @@ def check(federation: Federation, rng: Random) -> None:
     def complaint() -> str:
         found = federation.call(rng.choice(federation.hubs), partial(collect, service=rng.choice((SERVICE, ""))))
         counted = Counter((at, bool(code)) for at, service, code in counts(found).elements() if service == SERVICE)
-        return "" if counted == made else f"expected {made}, got {counted}, without {found.unreachable + found.older}"
+        return "" if counted == made else f"expected {made}, got {counted}, without {found.unreachable}"
 
     for hub in rng.sample(federation.hubs, min(2, len(federation.hubs))):
         federation.call(hub, lambda node: node.serve(SERVICE, handle))

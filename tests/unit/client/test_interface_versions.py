@@ -125,7 +125,7 @@ def test_other_changes_of_the_parameters(caller, given, server, gets):
         ({"item": "tea", "count": 3}, "order: Order | None = None, count: int = 9", {"order": None, "count": 3}),
     ],
 )
-def test_plain_json_as_from_http_or_a_stub_of_an_earlier_release(payload, server, gets):
+def test_plain_json_as_from_http_or_another_language(payload, server, gets):
     text = encode_payload(payload) + b"\r\n"
     if gets is None:
         with pytest.raises(InvalidInputError):

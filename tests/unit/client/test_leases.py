@@ -17,7 +17,6 @@ from mpreg_core.errors import (
     InvalidInputError,
     LeaseLostError,
     NoQuorumError,
-    NotFoundError,
     RequestTimeoutError,
     UnavailableError,
 )
@@ -283,23 +282,6 @@ async def test_a_counter_counts_what_all_add(node):
         await client.state.put("name", "ann")
         with pytest.raises(InvalidInputError, match="name: expected a value of type int, got 'ann'"):
             await client.counter("name").get()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("error", [NotFoundError("no handler"), InvalidInputError("expected put, got take")])
-async def test_hubs_of_an_older_version_give_locks_without_a_line(node, monkeypatch, error):
-    async def take(*key_and_value, **how):
-        raise error
-
-    hub = node("hub", "local", "us")
-    async with hub, Client(port_of(hub), name="one") as one, Client(port_of(hub)) as two:
-        monkeypatch.setattr(type(one.state), "take", take)
-        async with one.lock("a", scope="pool", timeout=5):
-            with pytest.raises(ExistsError, match="exists"):
-                async with two.lock("a", scope="pool", timeout=0.5):
-                    pass
-        async with two.lock("a", scope="pool", timeout=5):
-            pass
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ import socket
 from contextlib import asynccontextmanager, contextmanager
 from copy import copy
 from functools import partial
+from unittest.mock import ANY
 
 import anyio
 import pytest
@@ -29,7 +30,7 @@ from mpreg_client.wire.frames import (
     Publish,
     Subscribe,
 )
-from mpreg_core.errors import ForbiddenError, UnavailableError
+from mpreg_core.errors import ForbiddenError, UnavailableError, WrongVersionError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
 from mpreg_core.frames.framing import Framer, stream_batches
 from mpreg_core.limits import OUTBOX_BYTES_MAX
@@ -99,7 +100,7 @@ async def linked(*welcome):
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(connect)
-            await hub.take(*(welcome or (ClientWelcome("hub"),)))
+            await hub.take(*(welcome or (ClientWelcome("hub", region="us"),)))
         with hub.connected:
             if not isinstance(opened[0], Link):
                 raise opened[0]
@@ -229,7 +230,10 @@ async def test_what_was_put_last_goes_out_before_a_link_is_closed():
 
 async def test_what_the_hub_says_with_its_welcome_is_not_lost():
     told = []
-    async with linked(ClientWelcome("hub"), Pong(), Pong(False)) as (hub, link), anyio.create_task_group() as tasks:
+    async with (
+        linked(ClientWelcome("hub", region="us"), Pong(), Pong(False)) as (hub, link),
+        anyio.create_task_group() as tasks,
+    ):
         tasks.start_soon(run, link, tasks, told)
         await anyio.wait_all_tasks_blocked()
         hub.say(Pong())
@@ -291,13 +295,13 @@ async def test_a_client_leaves_a_hub_that_is_of_no_use_and_connects_anew(monkeyp
     with listening() as hub:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(stay, hub.port)
-            await hub.take(ClientWelcome("hub"))
+            await hub.take(ClientWelcome("hub", region="us"))
             if how == "has forgotten its client":
                 await hub.hear(1)
-                assert hub.heard[0] == Ping()
+                assert hub.heard[0] == Ping(sent_ns=ANY)
                 hub.say(Pong(known=False))
             with hub.connected, anyio.fail_after(10):
-                await hub.take(ClientWelcome("hub"))
+                await hub.take(ClientWelcome("hub", region="us"))
             tasks.cancel_scope.cancel()
         hub.connected.close()
 
@@ -320,13 +324,13 @@ async def test_a_client_leaves_a_hub_that_answers_no_ping_and_still_takes_its_la
     with listening() as frozen, listening() as well, anyio.fail_after(20):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(use, frozen, well)
-            await frozen.take(ClientWelcome("frozen"))
+            await frozen.take(ClientWelcome("frozen", region="us"))
             await well.take()  # it was slower
             well.connected.close()
             await frozen.hear(3)
             asked = {each.service: each.number for each in frozen.heard[:2]}
-            assert frozen.heard[2] == Ping()
-            await well.take(ClientWelcome("well"))
+            assert frozen.heard[2] == Ping(sent_ns=ANY)
+            await well.take(ClientWelcome("well", region="us"))
             await well.hear(1)
             assert [each.service for each in well.heard] == ["twice"]
             well.say(Answer(asked["twice"], "", b"2", "well", ("well",)))
@@ -357,12 +361,12 @@ async def test_a_client_that_only_serves_or_subscribes_leaves_a_frozen_hub(monke
     with listening() as frozen, listening() as well, anyio.fail_after(5):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(wait_for_work, kind, frozen, well)
-            await frozen.take(ClientWelcome("frozen"))
+            await frozen.take(ClientWelcome("frozen", region="us"))
             await frozen.hear(1)
             frozen.say(Done(frozen.heard[0].number))
             await well.take()  # it was slower
             well.connected.close()
-            await well.take(ClientWelcome("well"))
+            await well.take(ClientWelcome("well", region="us"))
             with frozen.connected, well.connected:
                 await well.hear(1)
             tasks.cancel_scope.cancel()
@@ -374,13 +378,42 @@ async def test_a_client_that_only_serves_or_subscribes_leaves_a_frozen_hub(monke
 async def test_a_connection_that_a_firewall_has_dropped_breaks():
     with network_of(["host"]) as hosts, inside(hosts.of["host"]), listening() as hub, anyio.fail_after(10):
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(hub.take, ClientWelcome("hub"))
+            tasks.start_soon(hub.take, ClientWelcome("hub", region="us"))
             link = await Link.open("127.0.0.1", hub.port, "me", "", "", None)
         forget_connections(hosts.of["host"])
         link.ping()
         with hub.connected, pytest.raises(BrokenLinkError, match="a firewall may have dropped it"):
             await link.watch(0.05)
         await link.close()
+
+
+async def test_a_hub_without_a_region_is_too_old():
+    async def connect():
+        with pytest.raises(WrongVersionError, match=r"old: .* upgrade it through 0\.5\.0"):
+            async with Client(f"127.0.0.1:{hub.port}", connect_timeout=50):
+                pass
+
+    with listening() as hub:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(connect)
+            await hub.take(ClientWelcome("old", has_shortcuts=True, has_metadata=True, has_balancers=True))
+        hub.connected.close()
+
+
+async def test_a_client_skips_a_hub_that_is_too_old_for_one_that_answers_later():
+    async def connect():
+        async with Client(f"127.0.0.1:{old.port}", f"127.0.0.1:{new.port}", connect_timeout=50) as client:
+            assert client.hub == "new"
+
+    with listening() as old, listening() as new:
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(connect)
+            await old.take(ClientWelcome("old"))
+            await anyio.wait_readable(old.connected)
+            assert old.connected.recv(1) == b"", "the client has hung up"
+            await new.take(ClientWelcome("new", region="us"))
+        old.connected.close()
+        new.connected.close()
 
 
 async def test_a_hub_that_refuses_or_says_something_else_is_no_hub():
@@ -404,14 +437,14 @@ async def test_a_client_with_one_address_moves_only_if_just_its_connection_is_si
         probed, next_one = copy(hub), copy(hub)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(ask, hub.port)
-            await hub.take(ClientWelcome("hub"))
+            await hub.take(ClientWelcome("hub", region="us"))
             with anyio.fail_after(4):
-                await probed.take(ClientWelcome("hub"))
+                await probed.take(ClientWelcome("hub", region="us"))
             with hub.connected, probed.connected:
                 if wakes_up:
                     hub.say(Pong())
                 with anyio.move_on_after(2) as stayed:
-                    await next_one.take(ClientWelcome("hub"))
+                    await next_one.take(ClientWelcome("hub", region="us"))
                     with next_one.connected:
                         await next_one.hear(1)
                     assert next_one.heard[0].service == "shop"

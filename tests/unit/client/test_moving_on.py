@@ -54,7 +54,7 @@ async def hub(hears):
 async def leave_if_asked(leaves, message, say):
     """The hub `one` sends its client away at the first question, and welcomes nobody after that."""
     if isinstance(message, ClientHello):
-        await say(ClientWelcome("one", "unavailable" if leaves.is_set() else ""))
+        await say(ClientWelcome("one", "unavailable" if leaves.is_set() else "", region="us"))
     elif isinstance(message, ClientRequest):
         await say(MoveOn())
         leaves.set()
@@ -74,7 +74,7 @@ async def test_what_a_hub_that_is_about_to_stop_refuses_goes_to_the_next_one():
     async def two(message, say):
         if isinstance(message, ClientHello):
             await leaves.wait()
-            await say(ClientWelcome("two"))
+            await say(ClientWelcome("two", region="us"))
             is_there.set()
         elif isinstance(message, ClientRequest):
             await say(Answer(message.number, "", b"7", "two", ("two",)))
@@ -96,7 +96,7 @@ async def test_a_time_out_names_the_hub_that_did_not_answer():
     async def two(message, say):
         if isinstance(message, ClientHello):
             await leaves.wait()
-            await say(ClientWelcome("two"))
+            await say(ClientWelcome("two", region="us"))
 
     async with hub(one) as first, hub(two) as second, Client(first, second) as client:
         with pytest.raises(RequestTimeoutError, match=r"no reply from 'pay' in 0\.5 s") as caught:
@@ -111,7 +111,7 @@ async def test_if_a_hub_dies_before_it_answers_the_next_one_hears_what_its_clien
 
     async def one(message, say):
         if isinstance(message, ClientHello):
-            await say(ClientWelcome("one", "unavailable" if dies.is_set() else ""))
+            await say(ClientWelcome("one", "unavailable" if dies.is_set() else "", region="us"))
         else:
             dies.set()
             raise anyio.EndOfStream
@@ -119,7 +119,7 @@ async def test_if_a_hub_dies_before_it_answers_the_next_one_hears_what_its_clien
     async def two(message, say):
         if isinstance(message, ClientHello):
             await dies.wait()
-            await say(ClientWelcome("two"))
+            await say(ClientWelcome("two", region="us"))
         elif isinstance(message, Subscribe | Offer) and message.number:
             heard.append(type(message))
 
@@ -140,7 +140,7 @@ async def test_a_client_says_hello_again_only_to_a_hub_that_has_forgotten_it(is_
     async def one(message, say):
         if isinstance(message, ClientHello):
             hellos.append(message)
-            await say(ClientWelcome("one"))
+            await say(ClientWelcome("one", region="us"))
         elif isinstance(message, ClientRequest):
             asked.append(message)
             await say(Pong(is_known or len(asked) > 1))

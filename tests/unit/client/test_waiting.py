@@ -45,5 +45,5 @@ def test_each_next_hub_has_the_time_that_is_left(monkeypatch, message, at_once, 
     sent = []
     call = waiting.PendingCall(None, message, again=True, begun_s=waiting.time.monotonic())
     for clock.now_s in (100.0, 103.0, 109.0):
-        call.send(SimpleNamespace(put=sent.append, has_metadata=True, hub_time_ns=lambda *_: 0))
+        call.send(SimpleNamespace(put=sent.append, hub_time_ns=lambda *_: 0))
     assert sent == [at_once, after_3_s, after_9_s]

@@ -11,7 +11,7 @@ from real_nodes import port_of, until
 from mpreg_client import Client
 from mpreg_client.keys.write_order import STAMPS_PER_MS, WriteOrder
 from mpreg_client.wire.services import CLUSTERS, Late
-from mpreg_core import Cluster, InvalidInputError, NotFoundError, RequestTimeoutError
+from mpreg_core import Cluster, NotFoundError, RequestTimeoutError
 from mpreg_node.api.state.linearizable import LinearizableAccess
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
@@ -116,21 +116,6 @@ async def test_the_write_of_a_node_that_waited_at_its_hub_does_nothing_after_a_l
                 tasks.cancel_scope.cancel()
         await leaf.state.put("k", "later", scope="region", consistency="linearizable")
         assert isinstance(await r.keys.decided.act(calls[0], "c"), Late)
-
-
-@pytest.mark.slow
-async def test_a_hub_of_an_older_release_gets_the_write_without_its_window(node):
-    async with (hub := node("g", "global", "us")), Client(port_of(hub)) as client:
-        keys = client.state
-        ask = keys._ask
-
-        async def old(service, call, *more, **how):
-            if call.window is not None:
-                raise InvalidInputError("mpreg.put: Object contains unknown field `window`")
-            return await ask(service, call, *more, **how)
-
-        keys._ask = old
-        assert (await keys.put("k", 1)).value == 1
 
 
 async def test_writes_that_are_given_up_do_not_push_a_key_far_ahead_and_are_forgotten():

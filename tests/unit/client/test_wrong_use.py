@@ -125,7 +125,7 @@ async def test_a_pattern_that_matches_nothing_is_refused_by_clients_and_nodes(no
         for who in (client, hub):
             with pytest.raises(InvalidInputError, match=says):
                 await who.subscribe("a.#.b").__aenter__()
-        monkeypatch.setattr("mpreg_client.client.check_pattern", lambda pattern: None)  # as an older client
+        monkeypatch.setattr("mpreg_client.client.check_pattern", lambda pattern: None)  # as a client without the check
         with pytest.raises(InvalidInputError, match=says):
             await client.subscribe("a.#.b").__aenter__()
         async with client.subscribe("a.#") as messages:

@@ -4,7 +4,7 @@ import anyio
 import pytest
 
 from mpreg_client.wire.frames import RequestEnvelope
-from mpreg_client.wire.outcomes import TOO_OLD
+from mpreg_client.wire.outcomes import UNSUPPORTED
 from mpreg_core import CallerSpec
 from mpreg_core.errors import HandlerError, InvalidInputError, UnavailableError
 from mpreg_core.units import NEVER_NS
@@ -83,7 +83,8 @@ async def test_a_request_to_an_application_ends_in_words(callers, says, code, an
 
 
 @pytest.mark.parametrize(
-    ("headers", "code"), [(b'{"tenant":"a"}', TOO_OLD.code), (b'{"baggage":"a=1"}', ""), (b'{"a":"\\r\\n"}', "invalid")]
+    ("headers", "code"),
+    [(b'{"tenant":"a"}', UNSUPPORTED.code), (b'{"baggage":"a=1"}', ""), (b'{"a":"\\r\\n"}', "invalid")],
 )
 async def test_a_plugin_gets_no_headers_that_it_would_drop_or_that_are_invalid(callers, shops, headers, code):
     envelope = RequestEnvelope(b"1", 1000, headers=headers)

@@ -73,8 +73,6 @@ class ScrapeTargets:
         try:
             reply = await self._node.request(SCRAPE_TARGET, None, target=member.id, timeout=ASK_S, idempotent=True)
         except NotFoundError:
-            if member.version != self._node.status().node.version:  # an earlier release
-                raise
             return ScrapeTarget()  # it has no HTTP server
         return msgspec.convert(reply.payload, ScrapeTarget)
 

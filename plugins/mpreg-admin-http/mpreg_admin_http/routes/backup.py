@@ -64,8 +64,7 @@ class RestoreAnswer(Struct, frozen=True):
 class DifferentAnswer(Struct, frozen=True):
     """The other members that do not hold the same keys and values as this node. The value says why.
 
-    `failed`: the member is away. `unable`: it has no part in restores, because it runs an older version, or lacks
-    the plugin `backup`.
+    `failed`: the member is away. `unable`: it has no part in restores, because it lacks the plugin `backup`.
     """
 
     members: dict[str, str]

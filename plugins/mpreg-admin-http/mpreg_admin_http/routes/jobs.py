@@ -220,7 +220,7 @@ async def fetch(call: Call[Nothing, FetchBody]) -> JobsAnswer:
         call.begin_work()
         wait_ms = round(max(0.0, min(POLL_S_MAX, end_s - anyio.current_time())) * 1000)
         within_ms = round(body.visibility_timeout * 1000)
-        take = Take(queue, body.scope, body.limit, within_ms, body.attempts, wait_ms, has_headers=True)
+        take = Take(queue, body.scope, body.limit, within_ms, body.attempts, wait_ms)
         pool = call.node.state.pool(body.scope)
         given = await call.backend.queues.take(take)
         assert isinstance(given, Given)

@@ -83,7 +83,7 @@ class TrafficStep(Struct, frozen=True):
 class FederationTraffic(Struct):
     """The calls of the `window` seconds before `end`. Each counts once, when it ends, with what its caller got.
 
-    Calls are missing if they began at a node that is `unreachable`, of an `older` release, or one of the `unlisted`.
+    Calls are missing if they began at a node that is `unreachable`, or at one of the `unlisted`.
     `unanswered` is the part of the `total` that no instance answered.
     Only a query for one service fills the fields from `instances` on. `versions` is by the tag `version`, and
     `history` has five minutes in steps of `step` seconds. `balancers` are those that its callers' nodes use.
@@ -95,7 +95,6 @@ class FederationTraffic(Struct):
     window: int
     step: int
     unreachable: list[str]
-    older: list[str]
     unlisted: int
     total: Figures
     unanswered: Figures
@@ -160,7 +159,6 @@ async def _summed_up(call: Call[TrafficQuery, Nothing], found: FederationCalls) 
         window=call.query.window,
         step=STEP_S,
         unreachable=found.unreachable,
-        older=found.older,
         unlisted=found.unlisted,
         total=_figures(groups, regions),
         unanswered=_figures([it for it in groups if not it.instance], regions),

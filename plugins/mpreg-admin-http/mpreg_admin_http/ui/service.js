@@ -69,12 +69,12 @@ function drawErrors({ errors, total, history }, instances) {
 }
 
 /** An instance that has gone keeps its row while it has calls, and so do the calls that none answered. So the rows add up. */
-function drawInstances(instances, { instances: served, unanswered, window, older }, figures) {
+function drawInstances(instances, { instances: served, unanswered, window }, figures) {
   const counted = new Map(served.map((it) => [keyOf(it.name, it.node), it]));
   const rows = instances.map((it, at) => {
     const figures = counted.get(keyOf(it.id, it.node))?.figures ?? NO_CALLS;
     counted.delete(keyOf(it.id, it.node));
-    return { ...it, key: at, state: statusWith(stateOf(it), figures), figures, notes: notesOf(it, figures, older.length > 0) };
+    return { ...it, key: at, state: statusWith(stateOf(it), figures), figures, notes: notesOf(it, figures) };
   });
   rows.sort((a, b) => (a.state === "healthy") - (b.state === "healthy") || b.figures.errors - a.figures.errors || a.id.localeCompare(b.id));
   for (const [key, it] of counted) rows.push({ ...it, key, id: nameOf(it.name), state: it.name !== SUMMED_UP && "gone" });
@@ -96,7 +96,7 @@ function stateOf({ status, breaker, is_failing }) {
 }
 
 /** The instance's own node sees what no caller can assign to it: failures that a retry hid, and most time-outs. */
-function notesOf({ kind, node, endpoints, tags, check, output, breaker, breaker_reason: reason, traffic }, figures, hasOlder) {
+function notesOf({ kind, node, endpoints, tags, check, output, breaker, breaker_reason: reason, traffic }, figures) {
   return [
     [`${kind === "node" ? "runs in" : "registered at"} node ${node}`, ...endpoints, ...Object.entries(tags).map((tag) => tag.join("="))].join(" · "),
     check && `check ${check}`,
@@ -104,7 +104,6 @@ function notesOf({ kind, node, endpoints, tags, check, output, breaker, breaker_
     breaker !== "closed" && `circuit breaker ${breaker.replace("_", "-")}: ${reason}`,
     traffic.error_rate && !figures.errors && "Attempts failed or timed out here within the last minute.",
     traffic.concurrency?.declined_rate && "It declined requests as overloaded within the last minute.",
-    hasOlder && traffic.rate && `Its node counts ${rate(traffic.rate)}, including callers at older releases.`,
   ];
 }
 

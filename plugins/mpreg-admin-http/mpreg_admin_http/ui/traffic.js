@@ -9,7 +9,7 @@ import { Services } from "./services.js";
 
 const WINDOWS = [...byId("window").options].map(({ value }) => value);
 const CATALOGS_MAX = 32;
-const UNKNOWN = { total: NO_CALLS, services: {}, flows: [], instances: [], versions: {}, callers: [], errors: [], history: [], balancers: [], unreachable: [], older: [] };
+const UNKNOWN = { total: NO_CALLS, services: {}, flows: [], instances: [], versions: {}, callers: [], errors: [], history: [], balancers: [], unreachable: [] };
 
 export class Traffic {
   #services = new Services();
@@ -109,7 +109,7 @@ export class Traffic {
   }
 }
 
-function drawTiles({ total, services, window, end, error, unreachable, older, unlisted, delayed, omitted }) {
+function drawTiles({ total, services, window, end, error, unreachable, unlisted, delayed, omitted }) {
   const [worst] = Object.keys(services).sort((a, b) => services[b].errors - services[a].errors);
   const tiles = {
     Requests: window ? rate(total.requests / window) : "–",
@@ -124,7 +124,6 @@ function drawTiles({ total, services, window, end, error, unreachable, older, un
   const notes = [
     error && `The traffic cannot be read: ${error}.`,
     unreachable.length && `Requests from ${listed(unreachable)} are missing: no response.`,
-    older.length && `Requests from ${listed(older)} are missing: older releases do not count them.`,
     unlisted && `Requests from ${count(unlisted, "more node")} are missing: the federation is too large to ask all.`,
     delayed && `The traffic is ${end ? "refreshed less often" : "not loaded yet"}: this node limits what its open pages fetch from the others.`,
     omitted && `The lists leave out ${count(omitted, "row")} with the fewest errors and requests. The totals include them.`,

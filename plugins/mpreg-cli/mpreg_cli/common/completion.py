@@ -14,7 +14,6 @@ import typer
 
 from mpreg_cli.common.federation import members_of
 from mpreg_cli.common.http import API_URL, Answer, NodeHttp, Refused, Unreachable
-from mpreg_cli.compat import names_without_catalog
 
 ANSWER_S = 0.7
 NAMES_MAX = 100
@@ -61,11 +60,8 @@ def _nodes(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]
 def _services(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:
     """The catalog is by name, so one page from just before the text is enough."""
     before = incomplete[:-1] + chr(ord(incomplete[-1]) - 1) + "\U0010ffff" if incomplete else ""
-    try:
-        page = node.call("GET", "/api/services", timeout_s=ANSWER_S, after=before, limit=NAMES_MAX)
-        return [each["name"] for each in page["services"]]
-    except Refused:
-        return names_without_catalog(lambda path: _get(node, path))
+    page = node.call("GET", "/api/services", timeout_s=ANSWER_S, after=before, limit=NAMES_MAX)
+    return [each["name"] for each in page["services"]]
 
 
 def _instances(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:

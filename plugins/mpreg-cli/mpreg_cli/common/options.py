@@ -116,6 +116,6 @@ def pairs(texts: list[str] | None, option: str) -> dict[str, str]:
 
 
 def metadata(headers: list[str] | None, tags: list[str] | None = None, key: str | None = None) -> dict[str, object]:
-    """Return the API's fields for these options, without the unused ones: an older node refuses those."""
+    """Return the API's fields for these options, without the unused ones."""
     fields = {"headers": pairs(headers, "--header") or None, "tags": pairs(tags, "--tag") or None, "key": key}
     return {name: value for name, value in fields.items() if value is not None}

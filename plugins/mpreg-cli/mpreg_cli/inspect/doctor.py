@@ -1,12 +1,11 @@
 """`mpreg doctor`: what is wrong anywhere in the federation, what to do, and what a failure would cost."""
 
-from contextlib import suppress
 from itertools import groupby
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.common.http import Answer, NodeHttp, Refused
+from mpreg_cli.common.http import Answer, NodeHttp
 from mpreg_cli.common.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.common.output import Asked
 from mpreg_cli.common.poll import show
@@ -56,18 +55,12 @@ def command(
 
 
 def _fetch(node: NodeHttp) -> Answer:
-    answer = node.get("/api/doctor")
-    with suppress(Refused):  # a node of an older release
-        answer["tolerance"] = node.get("/api/doctor/tolerance")
-    return answer
+    return node.get("/api/doctor") | {"tolerance": node.get("/api/doctor/tolerance")}
 
 
 def draw(answer: Answer) -> "RenderableType":
     """The causes, and then the failure tolerance."""
-    causes = _causes([each for each in answer["findings"] if "cause" not in each])
-    if "tolerance" not in answer:
-        return causes
-    return stack(causes, draw_tolerance(answer["tolerance"], is_critical=_is_critical(answer)))
+    return stack(draw_causes(answer), draw_tolerance(answer["tolerance"], is_critical=_is_critical(answer)))
 
 
 def _is_critical(answer: Answer) -> bool:
@@ -88,7 +81,7 @@ def draw_tolerance(answer: Answer, *, is_critical: bool = False) -> "RenderableT
         lines.append(f"And {more} more: `--output json` lists all.")
     if answer["unchecked"]:
         hubs = _listed(answer["unchecked"])
-        lines.append(f"Not checked: the pools and instances of {hubs} (no response, or an older release).")
+        lines.append(f"Not checked: the pools and instances of {hubs} (no response).")
     elif not (answer["losses"] or is_critical):
         lines.append("No loss of one node, zone or region costs the rest a quorum, a service or a hub.")
     return Text("\n".join(map(clean, lines)))
@@ -98,10 +91,11 @@ def _listed(names: list[str]) -> str:
     return ", ".join(names[:NAMED_MAX]) + (f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else "")
 
 
-def _causes(findings: list[Answer]) -> "RenderableType":
+def draw_causes(answer: Answer) -> "RenderableType":
     """A paragraph for each cause. If there are many, the first line names the dead nodes: it is always in sight."""
     from rich.text import Text
 
+    findings = [each for each in answer["findings"] if "cause" not in each]
     if not findings:
         return Text("No problems found, as far as this node knows.", style="green")
     dead = [clean(each["where"]) for each in findings if each["kind"] in ("dead_hub", "dead_node")]

@@ -124,7 +124,7 @@ def _save(node: NodeHttp, name: str, path: Path) -> None:
 
 
 def _warn(path: Path) -> None:
-    """Print what a recording lacks, as its first line says. That of an earlier release does not."""
+    """Print what a recording lacks, as its first line says."""
     with suppress(OSError, ValueError, AttributeError), path.open("rb") as file:
         if warning := json.loads(file.readline()).get("warning"):
             say(clean(f"warning: {path}: {warning}"))

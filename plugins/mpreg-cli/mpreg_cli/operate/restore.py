@@ -74,7 +74,7 @@ def _check_members(node: NodeHttp, pool: str) -> None:
     others = _diverged(node, pool)
     if unable := [name for name, why in others.items() if why == "unable"]:
         names = ", ".join(unable)
-        fail(f"{names} would keep newer data: update mpreg there, or unblock its backup plugin; nothing changed", NO)
+        fail(f"{names} would keep newer data: unblock the backup plugin there; nothing changed", NO)
     quorum = node.get("/api/quorum", pool=pool, also=(CONFLICT,))
     away = [name for name, why in others.items() if why == "failed"]
     if not quorum.get("decides") and quorum.get("can_tell", True):
@@ -106,21 +106,17 @@ def _check_content(node: NodeHttp, backup: CheckedBackup) -> list[tuple[str, str
     Raises `Refused` if the node would refuse a key or a job, or lacks the room for all.
     """
     file, pool = backup.file, backup.copy.pool
-    name, needed, left, removed = "check", Counter[str](), dict[str, int](), set[tuple[str, str]]()
+    needed, left = Counter[str](), dict[str, int]()
     try:
-        removed = _other_bindings(_step(node, pool, name))
-    except Refused:
-        name = "begin"  # a node of an older release checks only the form of a step, and this one changes nothing
-    try:
+        removed = _other_bindings(_step(node, pool, "check"))
         for part in chain(backup.parts("keys"), backup.parts("jobs")):
-            answer = _step(node, pool, name, **part)
+            answer = _step(node, pool, "check", **part)
             removed &= _other_bindings(answer)
             for limit, (more, room) in answer.get("needs", {}).items():
                 needed[limit] += more
                 left[limit] = max(0, room)
     except Refused as error:
-        advice = "" if name == "check" else "update mpreg at the node; "
-        raise Refused(f"{file}: {error}; {advice}nothing changed") from None
+        raise Refused(f"{file}: {error}; nothing changed") from None
     for limit, count in needed.items():
         if count > left[limit]:
             lack = f"{pool} has room for {left[limit]} more {limit}, and the backup needs {count}"

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from mpreg_cli.program.exits import fail
 
@@ -10,10 +10,6 @@ if TYPE_CHECKING:
     from msgspec import Struct
 
     from mpreg_node.config.problems import Path as KeyPath
-
-# Programs of 0.4.0 may import these.
-RecordT = TypeVar("RecordT", bound="Struct")
-T = TypeVar("T")
 
 
 def read_record[RecordT: "Struct"](

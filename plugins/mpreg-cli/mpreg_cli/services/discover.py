@@ -5,13 +5,12 @@ from typing import Annotated
 import typer
 
 from mpreg_cli.common import completion
-from mpreg_cli.common.http import Answer, NodeHttp, Refused
+from mpreg_cli.common.http import Answer, NodeHttp
 from mpreg_cli.common.options import API_URL, ApiOption, TokenOption, place
 from mpreg_cli.common.output import Asked
 from mpreg_cli.common.poll import show
 from mpreg_cli.common.render import Rows, duration, millis
 from mpreg_cli.common.watch_option import WatchOption, watchable
-from mpreg_cli.compat import names_without_catalog
 from mpreg_cli.program.exits import NO, say
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
@@ -64,12 +63,7 @@ def command(
 
 def _names(node: NodeHttp) -> Answer:
     """The names of all services."""
-    try:
-        catalog = read_all(node)
-    except Refused as error:
-        if not str(error).startswith("not_found"):
-            raise
-        return {"services": names_without_catalog(node.get)}
+    catalog = read_all(node)
     if catalog["unreachable"]:
         say(f"mpreg: {clean(', '.join(catalog['unreachable']))} did not respond, so services may be missing")
     return {"services": [service["name"] for service in catalog["services"]]}

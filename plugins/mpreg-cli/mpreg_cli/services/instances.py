@@ -17,7 +17,6 @@ from mpreg_cli.program.exits import say
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand
 from mpreg_cli.services.proxy_options import (
-    IGNORED,
     OpenAiOption,
     ResponseTimeoutOption,
     RewriteHostOption,
@@ -137,21 +136,16 @@ def register(
         "ttl": ttl,
         "check": check,
         "check_interval": check_interval,
+        "concurrency": concurrency,
+        "streams": streams,
+        "owner": owner,
     }
-    if concurrency is not None:  # an older hub refuses the field
-        body["concurrency"] = concurrency
-    if streams is not None:
-        body["streams"] = streams
-    if owner:
-        body["owner"] = owner
     if (proxy := proxy_options(openai, rewrite_host, response_timeout)) is not None:
         body["proxy"] = to_builtins(proxy)
     if openai:
         endpoint = _model_server(_listed(endpoints or ()))
         body |= {"endpoints": [endpoint], "checks": [to_builtins(models_check(endpoint))]}
-    got = show(lambda hub: hub.call("POST", "/api/registry/clusters", body=body), facts, Asked(api, token, output))
-    if proxy is not None and not got.get("proxy"):
-        say(f"mpreg: {IGNORED}; register it again after the update")
+    show(lambda hub: hub.call("POST", "/api/registry/clusters", body=body), facts, Asked(api, token, output))
 
 
 @app.command("list", cls=WatchCommand)

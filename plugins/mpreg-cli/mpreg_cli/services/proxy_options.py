@@ -12,7 +12,6 @@ GENERATION_S = 600.0
 
 MODELS_CHECK, MODELS_INTERVAL_S = "models", 2.0
 
-IGNORED = "its hub, or a node on the way there, runs an older release and has dropped the gateway's options"
 
 OpenAiOption = Annotated[
     bool,

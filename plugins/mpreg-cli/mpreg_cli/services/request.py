@@ -75,8 +75,8 @@ def command(
         "idempotent": idempotent,
         "hedge": hedge,
         **metadata(headers, tags, key),
-        **({"priority": priority} if priority else {}),  # an older node refuses unknown fields
-        **({"wait_for_ready": True} if wait_for_ready else {}),
+        "priority": priority,
+        "wait_for_ready": wait_for_ready,
     }
 
     def ask(node: NodeHttp) -> Answer:

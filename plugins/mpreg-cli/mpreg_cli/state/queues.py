@@ -217,7 +217,7 @@ def draw(answer: Answer) -> Rows:
                 each["name"],
                 each["waiting"],
                 each["working"],
-                each.get("delayed", 0),  # an older node has none
+                each["delayed"],
                 each["bytes"],
                 each["workers"],
                 duration(each["oldest_s"]),

@@ -20,7 +20,6 @@ from mpreg_cli.common.output import Asked
 from mpreg_cli.common.poll import follow, show
 from mpreg_cli.common.render import Rows, duration, facts
 from mpreg_cli.common.watch_option import WatchCommand, WatchOption
-from mpreg_cli.compat import check_readable
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand, json_or_text
 from mpreg_cli.program.text import clean, shown
@@ -58,7 +57,6 @@ def get(
 
     Example: mpreg state get limits/eu --consistency linearizable
     """
-    check_readable(key)
     path = _path(key)
     asked = Asked(api, token, output, watch)
     show(lambda node: node.get(path, scope=scope, consistency=consistency), draw_entry, asked)

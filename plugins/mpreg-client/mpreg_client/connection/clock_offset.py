@@ -15,7 +15,6 @@ class ClockOffset:
     """The hub's clock minus the client's, for one connection. All times are in seconds."""
 
     def __init__(self) -> None:
-        self.is_known = False
         self._low_s, self._high_s = -inf, inf  # extrapolated to the client's time 0
 
     def on_timestamp(self, hub_s: float, now_s: float) -> None:
@@ -28,7 +27,6 @@ class ClockOffset:
 
     def on_round_trip(self, sent_s: float, hub_s: float, now_s: float) -> None:
         """Record the time in the hub's response to a message."""
-        self.is_known = True
         if hub_s - sent_s < self._low_s - DRIFT * now_s:  # the hub's clock has stood still
             self._low_s = -inf
         self.on_timestamp(hub_s, now_s)

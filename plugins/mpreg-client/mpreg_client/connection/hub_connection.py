@@ -47,7 +47,7 @@ from mpreg_client.wire.frames import (
     Took,
 )
 from mpreg_client.wire.load import Load
-from mpreg_client.wire.outcomes import HUB_LOST, TIME_SPENT, error_at, error_of, too_old
+from mpreg_client.wire.outcomes import HUB_LOST, TIME_SPENT, error_at, error_of
 from mpreg_client.wire.parts import GO_AWAY
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import Scope
@@ -128,7 +128,7 @@ class HubConnection:
             link = self.link
             if link is None or link.is_writable:
                 services, self._unreported, self._has_unreported = self._unreported, {}, anyio.Event()
-                if link is not None and link.has_balancers:
+                if link is not None:
                     for offer in filter(None, map(self._serving.offers.get, services)):
                         link.put(offer)
             await anyio.sleep(REPORT_S)
@@ -160,11 +160,6 @@ class HubConnection:
             await loops.wait(within_s)
             while any(map(len, self._calls.values())):
                 await anyio.sleep(FINISH_POLL_S)
-
-    async def hear_late_answers(self) -> None:
-        """If the hub may have answered a call that was cancelled, wait until that answer has come."""
-        if self.pending.has_unread and self.link is not None:
-            await self._heard(self.link)
 
     async def _heard(self, link: Link) -> None:
         """Wait until the hub has read all that was sent. Any call that it sent before has arrived by then."""
@@ -222,11 +217,7 @@ class HubConnection:
     def _begin(self, link: Link) -> None:
         """Make a connection the current one: restore services and subscriptions, and send the calls that wait."""
         for offer in self._serving.offers.values():
-            if offer.tags and not link.has_metadata:  # it would get the requests of other versions
-                why = too_old(f"the hub {link.hub}", "tags")
-                logger.error("the service %r is suspended: %s", offer.service, why, extra={"event": "Suspended"})
-            else:
-                link.put(offer)
+            link.put(offer)
         for pattern, queue in self._subscriptions.wanted:
             link.put(Subscribe(0, pattern, queue=queue, again=self._had_hub))
         for waiting in self.pending.of(None):

@@ -40,7 +40,7 @@ from mpreg_client.wire.frames import (
 from mpreg_client.wire.outcomes import error_of
 from mpreg_core.api.identity import identify
 from mpreg_core.api.state import Scope
-from mpreg_core.errors import ForbiddenError, UnavailableError, WrongFederationError
+from mpreg_core.errors import ForbiddenError, UnavailableError, WrongFederationError, WrongVersionError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, DECODE_ERRORS, FrameEncoder, FrameError, channel_decoder
 from mpreg_core.frames.framing import LARGE_BYTES, Framer, framed
 from mpreg_core.limits import OUTBOX_BYTES_MAX, OUTBOX_PARTS_BYTES_MAX, PROTOCOL_VERSION, WIRE_VERSION
@@ -110,7 +110,6 @@ class Link:
         self.address = "", 0  # as it was dialed
         self.default_scope: Scope = "federation"  # the hub's
         self.clock = HubClock()
-        self.has_shortcuts = self.has_metadata = self.has_balancers = False
         self.rtt_ns = 0
         self.heard_at = time.monotonic()
         self.windows = CallWindows()
@@ -147,7 +146,7 @@ class Link:
         shortcut_to: str = "",
         home: str = "",
     ) -> Link:
-        """Connect and send `ClientHello`. Raises `BrokenLinkError`, or the error with which the hub refused.
+        """Connect and send `ClientHello`. Raises `BrokenLinkError`, `WrongVersionError`, or the hub's refusal.
 
         The address of a shortcut may lead to another machine from here. So only the hub `shortcut_to` gets the token.
         """
@@ -198,11 +197,12 @@ class Link:
         if welcome.code:
             advice = OTHER_FEDERATION if welcome.code == WrongFederationError.code else ""
             raise error_of(welcome.code, welcome.message + advice, welcome.node)
-        self.hub, self.default_scope, self.has_shortcuts = welcome.node, welcome.default_scope, welcome.has_shortcuts
-        self.has_metadata, self.has_balancers, self.region = welcome.has_metadata, welcome.has_balancers, welcome.region
+        if not welcome.region:
+            message = "expected a hub of release 0.5.0 or later, got an older one: upgrade it through 0.5.0"
+            raise WrongVersionError(message, where=welcome.node)
+        self.hub, self.default_scope, self.region = welcome.node, welcome.default_scope, welcome.region
         self.clock.set(welcome.wall_ms)
-        if welcome.now_ns:
-            self._offset.on_round_trip(self._exchanged_s, seconds(welcome.now_ns), time.monotonic())
+        self._offset.on_round_trip(self._exchanged_s, seconds(welcome.now_ns), time.monotonic())
 
     async def run(self, tasks: TaskGroup, on_messages: Callable[[Sequence[Struct]], None]) -> None:
         """Dispatch received messages until the connection ends or `on_messages` raises. Raises `BrokenLinkError`."""
@@ -242,7 +242,7 @@ class Link:
 
     def ping(self) -> None:
         """Send a keepalive, which also measures the offset of the hub's clock."""
-        self.put(Ping(sent_ns=time.monotonic_ns() if self._offset.is_known else 0))
+        self.put(Ping(sent_ns=time.monotonic_ns()))
 
     def on_pong(self, pong: Pong) -> None:
         """Handle the response to `ping`."""
@@ -251,7 +251,7 @@ class Link:
 
     def check_clock(self) -> None:
         """Measure the offset again after a request has expired: the clock of a suspended machine stands still."""
-        if self._offset.is_known and self._tasks is not None and time.monotonic() >= self._checked_s + CHECK_CLOCK_S:
+        if self._tasks is not None and time.monotonic() >= self._checked_s + CHECK_CLOCK_S:
             self._checked_s = time.monotonic()
             self.ping()
 

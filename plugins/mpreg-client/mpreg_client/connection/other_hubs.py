@@ -158,5 +158,5 @@ class OtherHubs:
 
 
 def _have_same_pool(one: Link, other: Link, scope: Scope) -> bool:
-    """True if one pool decides for a scope at both hubs. An older hub does not tell its region."""
-    return scope == "federation" or (scope == "region" and one.region == other.region != "")
+    """True if one pool decides for a scope at both hubs."""
+    return scope == "federation" or (scope == "region" and one.region == other.region)

@@ -1,7 +1,6 @@
 """The client's calls in flight, by their sequence number."""
 
 import time
-from collections.abc import Callable
 from functools import partial
 from itertools import count
 
@@ -10,13 +9,9 @@ from msgspec import Struct, structs
 from mpreg_client.connection.link import Link
 from mpreg_client.runtime.call_path import CallPath
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
-from mpreg_client.wire.frames import Answer, ClientRequest, Done, Offer, Part, Publish
-from mpreg_client.wire.outcomes import TOO_OLD, error_at, too_old
+from mpreg_client.wire.frames import Answer, ClientRequest, Done, Part, Publish
 from mpreg_client.wire.parts import GO_AWAY
-from mpreg_core.api.headers import needs_support
 from mpreg_core.errors import MpregError, UnavailableError
-
-UNREAD_MAX = 1_000
 
 
 class PendingCall(Struct, eq=False):
@@ -42,11 +37,8 @@ class PendingCall(Struct, eq=False):
         return self.link is None and not self.lost
 
     def send(self, link: Link) -> None:
-        """Send the message. If the send buffer is full, or the hub is too old for it, the call fails."""
+        """Send the message. If the send buffer is full, the call fails."""
         self.link = link
-        if not link.has_metadata and (feature := _metadata_of(self.message)):
-            self.end(error_at(TOO_OLD, link.hub, too_old(f"the hub {link.hub}", feature)))
-            return
         try:
             link.put(_timed(self.message, self.begun_s, link))
         except UnavailableError as error:
@@ -58,15 +50,6 @@ class PendingCall(Struct, eq=False):
             self.is_over, self.answer = True, answer
             if not self.ended.done():
                 self.ended.set_result(None)
-
-
-def _metadata_of(message: Struct) -> str:
-    """Return the name of what a message has, and a hub without `has_metadata` would drop. Else an empty string."""
-    if isinstance(message, Offer) and message.tags:
-        return "tags"
-    if isinstance(message, ClientRequest) and message.selector is not None:
-        return message.selector.feature
-    return "headers" if isinstance(message, ClientRequest | Publish) and needs_support(message.headers) else ""
 
 
 def _timed(message: Struct, begun_s: float, link: Link) -> Struct:
@@ -92,13 +75,7 @@ class PendingCalls:
         self._one_shot = one_shots()
         self.new_number = count(1).__next__
         self.paths: dict[int, CallPath] = {}  # of the requests that take parts
-        self._unread: dict[int, Callable[[bytes], None]] = {}
         self.run = self._deadlines.run
-
-    @property
-    def has_unread(self) -> bool:
-        """True if a callback waits for the response to a cancelled call."""
-        return bool(self._unread)
 
     def enter(self, number: int, message: Struct, timeout_s: float, *, again: bool) -> PendingCall:
         """Add a call. `leave` must follow."""
@@ -115,8 +92,6 @@ class PendingCalls:
         waiting = self._calls.get(answer.number)
         if waiting is not None:
             waiting.end(answer)
-        elif answer.number in self._unread and isinstance(answer, Answer) and not answer.code:
-            self._unread.pop(answer.number)(answer.payload)
 
     def on_part(self, link: Link, number: int, part: Part) -> None:
         """Handle a part of a request. From the first one on, the request has no deadline, and is not sent again."""
@@ -132,16 +107,6 @@ class PendingCalls:
         for path in self.paths.values():
             if path.buffer is link:
                 path.on_part(GO_AWAY)
-
-    def cancelled(self, number: int, unread: Callable[[bytes], None]) -> None:
-        """Note that the caller was cancelled. If there is a response, or one still comes, `unread` gets its payload."""
-        answer = self._calls[number].answer
-        if isinstance(answer, Answer) and not answer.code:
-            unread(answer.payload)
-        else:
-            self._unread[number] = unread
-            if len(self._unread) > UNREAD_MAX:
-                del self._unread[next(iter(self._unread))]
 
     def refused(self, number: int) -> PendingCall | None:
         """Hold a call for another hub, because this one refused it before it began."""

@@ -80,9 +80,9 @@ class ClientShortcuts:
 
     def on_forwarded(self, service: str) -> None:
         """Begin a flow, because the hub has forwarded a request for a service to another node."""
-        home, now_ns = self._home(), time.monotonic_ns()
-        if home is None or not home.has_shortcuts:
+        if self._home() is None:
             return
+        now_ns = time.monotonic_ns()
         if len(self.flows) >= FLOWS_MAX:
             self.flows = {name: flow for name, flow in self.flows.items() if flow.review_ns > now_ns}
         if len(self.flows) < FLOWS_MAX:

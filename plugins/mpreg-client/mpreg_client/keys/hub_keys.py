@@ -46,12 +46,12 @@ class HubKeys(KeyValueBase):
         self,
         call: CallHub,
         default_scope: Callable[[], Scope],
-        order: WriteOrder | None = None,
-        on_time: Callable[[int], None] = lambda wall_ms: None,
-        outgoing: ClientWrites | None = None,
+        order: WriteOrder,
+        on_time: Callable[[int], None],
+        outgoing: ClientWrites,
     ) -> None:
-        self._outgoing = outgoing or ClientWrites("")
-        self._order = order or WriteOrder(lambda: 0)
+        self._outgoing = outgoing
+        self._order = order
         self._on_time = on_time
         self._ask = call
         self._default_scope = default_scope
@@ -101,19 +101,17 @@ class HubKeys(KeyValueBase):
         if type(call.key) is not str or type(call.scope) is not str:
             return await self._ask(service, call, kind, timeout)  # it raises the error that names the argument
 
-        async def send(window: calls.Window | None, left_s: float) -> T:
+        async def send(window: calls.Window, left_s: float) -> T:
             call.window = window
             if isinstance(call, calls.PutCall):
                 call.timeout = left_s
             answer: Any = await self._ask(service, call, ANYTHING, left_s, idempotent=service == calls.TAKE)
-            if window is not None:
-                raise_if_late(answer)
-                written = msgspec.convert(answer, calls.Written)
-                self._on_time(written.wall_ms)
-                if written.stamp:
-                    self._order.note(call.scope, call.key, written.stamp)
-                answer = written.result
-            return msgspec.convert(answer, kind)
+            raise_if_late(answer)
+            written = msgspec.convert(answer, calls.Written)
+            self._on_time(written.wall_ms)
+            if written.stamp:
+                self._order.note(call.scope, call.key, written.stamp)
+            return msgspec.convert(written.result, kind)
 
         write = partial(self._order.write, call.scope, call.key, send=send)
         return await self._outgoing.send(call.scope if is_decided else AT_HUB, call.key, value, timeout, write)

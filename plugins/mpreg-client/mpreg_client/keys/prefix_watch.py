@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from mpreg_client.compat.hubs import poll_with_fallback
 from mpreg_client.keys.watch import RECHECK_S, WAIT_S, with_retries
 from mpreg_client.keys.watch_progress import NO_RANK, Content, Order, note_answer, note_version
 from mpreg_client.values.typed import typed_entry
@@ -63,7 +62,7 @@ class PrefixWatch[T = Any]:
 
     async def __anext__(self) -> StateChange[T]:
         while not self._ready:
-            self._take(await with_retries(lambda: poll_with_fallback(self._look, self._next)))
+            self._take(await with_retries(lambda: self._look(self._next)))
             self._next.wait = RECHECK_S if self._missing or self._order.has_deferred_keys else WAIT_S
         change = self._ready.popleft()
         if change.entry is None:

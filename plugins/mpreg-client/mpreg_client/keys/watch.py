@@ -13,7 +13,6 @@ from typing import Any
 import anyio
 from msgspec.structs import replace
 
-from mpreg_client.compat.hubs import poll_with_fallback
 from mpreg_client.keys.watch_progress import NO_RANK, Content, Order, note_answer, note_version
 from mpreg_client.values.typed import typed_entry
 from mpreg_client.wire.services import EventsAnswer, EventsCall, WatchAnswer, WatchCall
@@ -86,7 +85,7 @@ class Watch[T = Any]:
 
     async def __anext__(self) -> T:
         while True:
-            answer = await with_retries(lambda: poll_with_fallback(self._look, self._next))
+            answer = await with_retries(lambda: self._look(self._next))
             self._next.life, self._next.revision = answer.life, answer.revision
             is_new = self._is_new(answer)
             self._next.wait = RECHECK_S if self._is_missing or self._order.has_deferred_keys else WAIT_S

@@ -15,8 +15,8 @@ HOLD_S = 120.0
 
 
 def note_answer(call: WatchCall, answer: WatchAnswer) -> None:
-    """Begin to track the watch's progress in `call.seen`, if the hub supports that."""
-    if answer.pool and (call.seen is None or answer.is_unrelated):
+    """Begin to track the watch's progress in `call.seen`."""
+    if call.seen is None or answer.is_unrelated:
         call.seen = Seen(answer.pool)
 
 
@@ -65,8 +65,6 @@ class Order:
         return seen[0] == STAMPED and answer.settled < seen[1] and self._counts(key, seen, answer)
 
     def _counts(self, key: str, seen: Rank, answer: WatchAnswer) -> bool:
-        if not answer.newest:  # a hub of an older release has no ranks
-            return False
         if seen[1] <= answer.newest and key not in self._deferred_until:
             return True
         return anyio.current_time() < self._deferred_until.setdefault(key, anyio.current_time() + HOLD_S)

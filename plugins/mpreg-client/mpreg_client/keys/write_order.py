@@ -12,7 +12,6 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from mpreg_client.compat.hubs import lacks_field
 from mpreg_client.runtime.timers import loop_clock
 from mpreg_client.wire.services import Window
 from mpreg_client.wire.windows import STAMPS_PER_MS, LateWriteError
@@ -40,18 +39,18 @@ def raise_if_late(answer: Any) -> None:
 
 
 class HubClock:
-    """A hub's time, carried on by the monotonic clock. It is 0 if the hub does not tell it."""
+    """A hub's time, carried on by the monotonic clock. Until a hub has told it, it is this machine's."""
 
     def __init__(self) -> None:
-        self._offset_ms: int | None = None
+        self.set(int(time.time() * 1000))
 
     def set(self, wall_ms: int) -> None:
         """The hub has just told its time."""
-        self._offset_ms = wall_ms - int(time.monotonic() * 1000) if wall_ms else None
+        self._offset_ms = wall_ms - int(time.monotonic() * 1000)
 
     def now_ms(self) -> int:
         """Return the hub's time, less the delay of the message that told it."""
-        return 0 if self._offset_ms is None else self._offset_ms + int(time.monotonic() * 1000)
+        return self._offset_ms + int(time.monotonic() * 1000)
 
 
 class Floor(NamedTuple):
@@ -62,7 +61,7 @@ class Floor(NamedTuple):
 
 
 class WriteOrder:
-    """The windows of one writer: a client, or a node. `now_ms` gives the hubs' time; 0 if they take no windows."""
+    """The windows of one writer: a client, or a node. `now_ms` gives the hubs' time."""
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
@@ -70,12 +69,13 @@ class WriteOrder:
         self._sweep_ms = self._slow_until_ms = self._slow_width_ms = 0
 
     async def write[T](
-        self, scope: Scope, key: str, timeout_s: float, send: Callable[[Window | None, float], Awaitable[T]]
+        self, scope: Scope, key: str, timeout_s: float, send: Callable[[Window, float], Awaitable[T]]
     ) -> T:
         """Call `send` with a window and the time that is left, until it does not raise `LateWriteError`."""
         now_s = loop_clock()
         begun, left_s, width_ms, ahead = now_s(), timeout_s, WINDOW_MS, 0
-        while now_ms := self._now_ms():
+        while True:
+            now_ms = self._now_ms()
             self._sweep(now_ms)
             if now_ms < self._slow_until_ms:
                 width_ms = max(width_ms, self._slow_width_ms)
@@ -90,8 +90,6 @@ class WriteOrder:
                     self._slow_width_ms, self._slow_until_ms = min(2 * took_ms, SLOW_MS), now_ms + took_ms + SLOW_MS
                 ahead, width_ms = late.stamp, Backoff(WINDOW_MS, IN_DOUBT_MS).after(width_ms)
             except MpregError as error:
-                if lacks_field(error, "window"):
-                    break
                 if not error.definite:
                     self.note(scope, key, until, IN_DOUBT_MS)
                 raise
@@ -102,7 +100,6 @@ class WriteOrder:
             if left_s <= 0:
                 message = f"the write was delayed beyond its timeout of {timeout_s:g} s: nothing was written"
                 raise RequestTimeoutError(message, where=key, definite=True)
-        return await send(None, left_s)
 
     def note(self, scope: Scope, key: str, stamp: int, for_ms: int = WRITTEN_MS) -> None:
         """Have the next writes of a key follow a stamp."""

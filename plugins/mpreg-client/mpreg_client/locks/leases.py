@@ -23,7 +23,6 @@ from secrets import token_hex
 
 import anyio
 
-from mpreg_client.compat.hubs import race_for_lock
 from mpreg_client.keys.base import KeyValueBase
 from mpreg_client.locks.releases import GRANT_S, Release, Releases
 from mpreg_client.runtime.background import DelayedTask, run_shielded
@@ -33,7 +32,6 @@ from mpreg_core.api.state import Scope, StateEntry
 from mpreg_core.errors import (
     ConflictError,
     ExistsError,
-    InvalidInputError,
     LeaseLostError,
     MpregError,
     NotFoundError,
@@ -142,7 +140,7 @@ class Lease:
             doubt_ends_at = self._release.doubt_ends_at
             self._release.doubt_ends_at = max(doubt_ends_at, sent_at + wait_s + GRANT_S)  # until it is answered
             try:
-                entry = await self._try_acquire(wait_s)
+                entry = await self._keys.take(self._key, self._value, ttl=self._ttl_s, wait=wait_s, scope=self._scope)
             except ExistsError as error:
                 self.trouble, self._release.doubt_ends_at, most_s = error, doubt_ends_at, usual_s
                 if self._now() >= end:  # a request without a wait completes before a cancellation arrives
@@ -159,16 +157,6 @@ class Lease:
                 if self._now() - sent_at < SLOW * self._ttl_s:  # else ask again: that renews it
                     self._entry, self.token = entry, entry.index
                     self._extend(sent_at)
-
-    async def _try_acquire(self, wait_s: float) -> StateEntry:
-        """Try to acquire once. Hubs of an older release have no wait queue, and refuse `take`."""
-        try:
-            return await self._keys.take(self._key, self._value, ttl=self._ttl_s, wait=wait_s, scope=self._scope)
-        except InvalidInputError, NotFoundError:
-            pass
-        return await race_for_lock(
-            self._keys, self._key, self._value, self._scope, ttl_s=self._ttl_s, timeout_s=TRY_S_MAX, retry_s=RETRY_S
-        )
 
     # renewal
 

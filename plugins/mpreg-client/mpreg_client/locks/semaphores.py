@@ -94,7 +94,7 @@ async def _take(
 
 
 def size_of(value: object) -> object:
-    """Return the size in the value of a semaphore's key. None if it has none, as with clients of an older release."""
+    """Return the size in the value of a semaphore's key. None if it has none, or if the key was removed."""
     return value.get(PLACES) if isinstance(value, dict) else None
 
 

@@ -131,7 +131,7 @@ def _propagate(operation: Operation) -> AbstractContextManager[None]:
     if operation.received is None:
         carrier: dict[str, str] = {}
         _w3c.inject(carrier)
-        if operation.kind == "request":  # it has a field for this, which hubs read and all releases know
+        if operation.kind == "request":  # it has a field for this, which hubs read
             operation.trace = carrier.pop("traceparent", "")
             operation.headers.pop("traceparent", None)
         if carrier:

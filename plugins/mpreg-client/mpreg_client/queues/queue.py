@@ -13,7 +13,6 @@ from weakref import WeakSet
 import anyio
 from msgspec.structs import replace
 
-from mpreg_client.compat.hubs import explain_refusal, lacks_withdraw
 from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.middleware.consumers import working
 from mpreg_client.queues.batcher import BATCH_BYTES_MAX, Batcher
@@ -179,10 +178,7 @@ class QueueChannel:
         """
         request = self._request if identity is None else partial(self._request, identity=identity)
         service, timeout_s = wire.service_of(call), wire.extra_time_s(call) + ANSWER_S
-        try:
-            reply = await request(service, wire.encode(call), timeout=timeout_s, idempotent=wire.is_idempotent(call))
-        except InvalidInputError as error:
-            raise explain_refusal(error, call) from None
+        reply = await request(service, wire.encode(call), timeout=timeout_s, idempotent=wire.is_idempotent(call))
         answer: Answer = wire.answers.decode(reply.payload)
         return answer
 
@@ -196,7 +192,7 @@ class QueueChannel:
         self.check_loop()
         for number, part in enumerate(_parts(queue, scope, jobs)):
             try:
-                await self.together.add((wire.put_for(part), queue, scope, identity), part, sum(map(_size, part)))
+                await self.together.add((wire.Put, queue, scope, identity), part, sum(map(_size, part)))
             except MpregError as error:
                 if not number:
                     raise
@@ -246,9 +242,8 @@ class QueueChannel:
     async def _give_back(self, take: Take, call: Settle | Withdraw) -> None:
         try:
             await (self.settle_at_any_hub(call) if isinstance(call, Settle) else self.ask(call))
-        except MpregError as error:
-            if not lacks_withdraw(error, call):
-                self.lose(take)
+        except MpregError:
+            self.lose(take)
         finally:
             self._returns_in_flight -= 1
 
@@ -361,7 +356,6 @@ class Queue[T = Any]:
             remembers it among its last 16,000 or so.
         :param delay: seconds before the first delivery, up to one day. Later jobs of the same `key` wait too.
         :param headers: text for `Job.headers`, as in `request`.
-        :raises WrongVersionError: a hub is too old for `headers` or `delay`.
         :raises OverloadedError: the queue is full.
         :raises PayloadTooLargeError: a job is too large.
         :raises InvalidInputError: a job is not of the queue's type, or the call has more jobs than the queue can hold.
@@ -391,7 +385,6 @@ class Queue[T = Any]:
 
         :param pattern: as in `subscribe`.
         :raises ForbiddenError: the caller lacks `subscribe` for all of the pattern, or `dequeue` for the queue.
-        :raises WrongVersionError: a hub is too old for bindings.
         :raises UnavailableError: a hub has not confirmed the binding. Call again.
 
         Example::
@@ -448,9 +441,7 @@ class Queue[T = Any]:
             if not (isinstance(number, int) and 1 <= number <= most):
                 raise InvalidInputError(f"expected 1 to {most}, got {number!r:.80}", where=name)
         wait_ms = 0 if until_empty else round(WAIT_S * 1000)
-        take = Take(
-            self._name, self._scope, ahead, round(within * 1000), attempts, wait_ms, tells_begun=True, has_headers=True
-        )
+        take = Take(self._name, self._scope, ahead, round(within * 1000), attempts, wait_ms, tells_begun=True)
         return working(Jobs(self._channel, take, self._kind), self._channel.middleware.layers(), self._name)
 
 

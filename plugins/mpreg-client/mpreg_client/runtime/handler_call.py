@@ -17,10 +17,9 @@ from mpreg_client.values.marks import MARK, keep_marks
 from mpreg_client.values.typed import RefusedPayloadError
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
 from mpreg_client.wire.frames import RequestEnvelope
-from mpreg_client.wire.outcomes import TOO_OLD, too_old
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.service_errors import details_for
-from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers, needs_support
+from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers
 from mpreg_core.api.messages import Handler, Request, Response
 from mpreg_core.errors import (
     DeclinedError,
@@ -99,7 +98,7 @@ async def outcome_of(
         if len(answer) > REQUEST_BYTES_MAX:
             too_large = f"expected a reply of at most {REQUEST_BYTES_MAX} bytes, got {len(answer)} once encoded"
             return "payload_too_large", b"", too_large, True
-        return ("", answer, "", True) if response is None else with_headers(answer, response.headers, envelope)
+        return ("", answer, "", True) if response is None else with_headers(answer, response.headers)
     except InvalidInputError as error:
         return "handler_failed", b"", sendable(f"the handler's reply: {error.message}"), True
     except (Exception, SystemExit) as error:  # serializers are user code too
@@ -132,15 +131,12 @@ def failure_of(error: BaseException, service: str, trace: str, *, was_retried: b
     return "handler_failed", details, sendable(f"the handler of {service} raised {in_words(error)}"), True
 
 
-def with_headers(answer: bytes, headers: Mapping[str, str], request: RequestEnvelope) -> Ran:
-    """Return a success with headers, or an error if they are invalid or cannot reach the caller."""
+def with_headers(answer: bytes, headers: Mapping[str, str]) -> Ran:
+    """Return a success with headers, or an error if they are invalid."""
     try:
         block = encode_headers(headers)
     except InvalidInputError as error:
         return "handler_failed", b"", sendable(f"the handler's reply: {error.message}"), True
-    if request.headers is None and needs_support(block):
-        why = too_old("a node on the route", "headers")
-        return TOO_OLD.code, b"", f"the handler has run and replied with headers, but {why}", True
     return "", answer, "", True, block
 
 

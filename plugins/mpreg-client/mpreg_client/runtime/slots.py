@@ -1,8 +1,8 @@
 """The handler slots of one service in a program: a bulkhead.
 
 The node limits the calls that it sends, so a slot is usually free. It is not if a thread still runs after its call has
-timed out, if two hubs send calls during a failover, if the hub is of an older release, or if the node passes its queue
-on because the service is withdrawn.
+timed out, if two hubs send calls during a failover, or if the node passes its queue on because the service is
+withdrawn.
 """
 
 from math import inf

@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import nullcontext
 from math import inf
 from traceback import clear_frames
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 import anyio
 from msgspec import Struct
@@ -21,15 +21,10 @@ from mpreg_client.wire.call_form import stub_call
 from mpreg_client.wire.outcomes import error_of
 from mpreg_client.wire.payload import decode_payload
 from mpreg_core.api.headers import check_headers
-from mpreg_core.api.messages import MessagesApi, Payload, RequestOptions, T
+from mpreg_core.api.messages import MessagesApi, Payload, RequestOptions
 from mpreg_core.api.state import ANYTHING
 from mpreg_core.errors import InvalidInputError, MpregError, RequestTimeoutError
 from mpreg_core.limits import REQUEST_TIMEOUT_S_MAX
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator as _AsyncGenerator
-else:  # `isinstance` goes by the methods, and that base would forbid `class A(AsyncIterator[T], Stream[T])`
-    from typing import Generic as _AsyncGenerator
 
 
 class StreamCall(Struct, frozen=True):
@@ -49,7 +44,7 @@ def check_nothing_sent(value: object) -> None:
         raise InvalidInputError(f"expected None, got {value!r:.80}: a stream carries items only to its caller")
 
 
-class Stream(_AsyncGenerator[T]):  # noqa: UP046
+class Stream[T](AsyncGenerator[T]):
     """The items of a handler with `yield`, from `Federation.stream`: an async generator, and a context manager.
 
     An async handler is cancelled by `aclose`, at the end of an `async with`, or when the stream is no longer
@@ -121,7 +116,7 @@ class Stream(_AsyncGenerator[T]):  # noqa: UP046
         :meta private:
         """
         await self.aclose()
-        return await AsyncGenerator.athrow(self, kind, error, trace)
+        return await super().athrow(kind, error, trace)
 
     def __aiter__(self) -> Self:
         return self

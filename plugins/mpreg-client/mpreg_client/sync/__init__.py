@@ -22,10 +22,8 @@ from typing import (
     Any,
     Concatenate,
     Never,
-    ParamSpec,
     Self,
     TypeAlias,
-    TypeVar,
     Unpack,
     get_args,
     overload,
@@ -61,17 +59,6 @@ from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateC
 from mpreg_core.errors import LeaseLostError, UnavailableError
 
 _Outcome: TypeAlias = Payload | Iterator[Payload]
-
-if TYPE_CHECKING:
-    from collections.abc import Generator as _Generator
-else:  # as for the async `Stream`
-    from typing import Generic as _Generator
-
-# Programs of 0.4.0 may import these.
-P = ParamSpec("P")
-R = TypeVar("R")
-S = TypeVar("S")
-V = TypeVar("V")
 
 
 def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
@@ -581,7 +568,7 @@ class Jobs[T = Any](Each[Any]):
             self._thread.post(self._items.close)
 
 
-class Stream(Each[V], _Generator[V]):  # noqa: UP046
+class Stream[V](Each[V], Generator[V]):
     """A generator of the items of a stream. It is closed by `close`, after a `with`, or when it is dropped."""
 
     _items: AsyncStream[V]

@@ -1,7 +1,7 @@
 """How a stub has put its arguments into a payload. It says so in whitespace after the JSON, which only a method reads.
 
-The JSON alone does not tell one `dict` from several arguments. It cannot change, because servers of 0.4.0 and programs
-in other languages read it. `docs/decisions/0026-arguments.md` has the format.
+The JSON alone does not tell one `dict` from several arguments. It cannot change, because programs in other languages
+read it. `docs/decisions/0026-arguments.md` has the format.
 """
 
 import re

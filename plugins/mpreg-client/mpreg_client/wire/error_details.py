@@ -1,4 +1,4 @@
-"""The details of an instance's error. They travel as the error's payload, which older releases ignore."""
+"""The details of an instance's error. They travel as the error's payload."""
 
 from typing import Annotated
 

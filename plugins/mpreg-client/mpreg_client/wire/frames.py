@@ -222,9 +222,8 @@ class Ping(Struct, frozen=True, array_like=True, tag=7):
 class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
     """The node takes the client; with a `code` it does not, and says why. `default_scope` is the node's.
 
-    If it `has_shortcuts`, it answers `FindShortcut`. `wall_ms` is its time; if that is 0, its writes take no `Window`.
-    `now_ns` is its monotonic time, or 0. If it `has_metadata`, it knows headers, tags and keys.
-    If it `has_balancers`, it knows priorities, `wait_for_ready` and reported load. `region` is its own.
+    `wall_ms` is its time, and `now_ns` its monotonic time. `region` is its own. It is empty only if the node refuses
+    the client, or runs a release before 0.5.0. The three `has_` fields must be true: clients of 0.5.0 read them.
     """
 
     node: Name

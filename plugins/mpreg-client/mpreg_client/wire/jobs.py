@@ -3,7 +3,6 @@
 Each call is a MessagePack request for one of two services. Fields are only ever appended, with defaults.
 """
 
-from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Annotated, Literal, TypeAlias
 
@@ -14,7 +13,7 @@ from mpreg_client.wire.arguments import check_pattern, check_texts
 from mpreg_client.wire.lease_times import decision_s
 from mpreg_client.wire.services import QUEUES as QUEUES
 from mpreg_client.wire.services import WORK as WORK
-from mpreg_core.api.headers import HeaderBlock, needs_support
+from mpreg_core.api.headers import HeaderBlock
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import InvalidInputError
@@ -132,10 +131,9 @@ class End(Struct, frozen=True, array_like=True, gc=False):
     (`FOREVER`).
 
     If another worker has the job meanwhile, only an ack counts. With `must`, that conflict is an error. If the job was
-    never begun, `unseen` is its `change`: it is returned, and the attempt does not count. `may_fail`: the worker reads
-    `Kept.taken`, which older workers do not. `is_begun`: the worker only reports that it has begun a prefetched job,
-    and the response waits for no decision. `free_ms` is then its remaining time, so that an older hub changes nothing.
-    `reason` explains a nak.
+    never begun, `unseen` is its `change`: it is returned, and the attempt does not count. `may_fail`: the sender reads
+    `Kept.taken`. `is_begun`: the worker only reports that it has begun a prefetched job, and the response waits for no
+    decision. `free_ms` is then its remaining time. `reason` explains a nak.
     """
 
     id: JobId
@@ -157,13 +155,7 @@ class Put(Struct, frozen=True, array_like=True, tag=1):
 
 
 class StrictPut(Put, frozen=True, array_like=True, tag=6):
-    """A `Put` with headers or delays. Older hubs refuse this call; in a `Put`, they would ignore those fields."""
-
-
-def put_for(jobs: Iterable[NewJob]) -> type[Put]:
-    """Return the call that these jobs need."""
-    distinct = {(job.delay_ms, job.headers) for job in jobs if job.delay_ms or job.headers}
-    return StrictPut if any(delay_ms or needs_support(headers) for delay_ms, headers in distinct) else Put
+    """The same as `Put`. Producers of 0.5.0 send it for jobs with headers or a delay."""
 
 
 class Take(Struct, frozen=True, array_like=True, tag=2):
@@ -171,8 +163,8 @@ class Take(Struct, frozen=True, array_like=True, tag=2):
 
     Without a job, the answer comes after `wait_ms` and is empty. With 0, it is empty if no job is free that was put
     before. A job that was given `attempts` times already goes to the dead letters. `tells_begun`: the worker sends
-    `End.is_begun`. `id` is random, for a `Withdraw`; workers of older versions give none.
-    `has_headers`: the worker knows headers. An older hub on the way drops this field, as it would drop them.
+    `End.is_begun`. `id` is random, for a `Withdraw`.
+    `has_headers` must be true, or a hub of 0.5.0 withholds the jobs that have headers.
     """
 
     queue: QueueName
@@ -183,7 +175,7 @@ class Take(Struct, frozen=True, array_like=True, tag=2):
     wait_ms: Annotated[int, Meta(ge=0, le=int(REQUEST_TIMEOUT_S_MAX * 1000))]
     tells_begun: bool = False
     id: int = 0
-    has_headers: bool = False
+    has_headers: bool = True
 
 
 class Settle(Struct, frozen=True, array_like=True, tag=3):
@@ -205,7 +197,7 @@ class Look(Struct, frozen=True, array_like=True, tag=4):
 
 
 class Withdraw(Struct, frozen=True, array_like=True, tag=5):
-    """A worker never read the answer to the `Take` with this id: its jobs go back. Older hubs refuse this call.
+    """A worker never read the answer to the `Take` with this id: its jobs go back.
 
     The answer is `Kept`, once the pool has decided on it.
     """
@@ -217,7 +209,7 @@ class Withdraw(Struct, frozen=True, array_like=True, tag=5):
 class Show(Struct, frozen=True, array_like=True, tag=7):
     """Read up to `limit` jobs `after` one, oldest first, without delivering them. The response is `Shown`.
 
-    `id` selects a job by `ShownJob.id`. Older hubs refuse this call.
+    `id` selects a job by `ShownJob.id`.
     """
 
     queue: QueueName
@@ -228,7 +220,7 @@ class Show(Struct, frozen=True, array_like=True, tag=7):
 
 
 class Remove(Struct, frozen=True, array_like=True, tag=8):
-    """Remove one page of jobs that no worker has. The response is `Removed`. Older hubs refuse this call.
+    """Remove one page of jobs that no worker has. The response is `Removed`.
 
     With `requeues`, they are dead letters, and return to their queue. `id` selects a job by `ShownJob.id`. `until_ms`
     is from the previous response: it excludes the jobs that came since the first call.
@@ -242,7 +234,7 @@ class Remove(Struct, frozen=True, array_like=True, tag=8):
 
 
 class Bind(Struct, frozen=True, array_like=True, tag=9):
-    """Bind a queue to a topic pattern, or end that if it `removes`. Older hubs refuse this call.
+    """Bind a queue to a topic pattern, or end that if it `removes`.
 
     The response is `Kept`, once all hubs that have not failed know it.
     """

@@ -15,6 +15,6 @@ def frame_chunk(content: bytes) -> bytes:
 def is_read_by_nodes(content: bytes) -> bool:
     """Return True for the start of a chunk that the recorder must keep: a call for tickets, its response, or a report.
 
-    Nodes of 0.4.0 and older mark those too. They alone are MessagePack arrays that begin with an array.
+    Nodes mark those too. They alone are MessagePack arrays that begin with an array.
     """
     return len(content) > 1 and content[0] >> 4 == 9 and (content[1] >> 4 == 9 or content[1] == 0xDC)

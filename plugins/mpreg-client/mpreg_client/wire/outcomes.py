@@ -73,7 +73,7 @@ NOT_SERVED = Ending("not_found", False, "the chosen node or program no longer se
 NOT_CONNECTED = Ending("unavailable", False, "the endpoint of a registered instance refused the connection")
 REFUSED = Ending("forbidden", False, "the balancer of the service has refused the request")
 NO_BALANCER = Ending("unavailable", False, "the service requires a balancer that is missing at a node, or has failed")
-TOO_OLD = Ending("wire", False, "a hub on the route, or the instance, is too old for the headers, the tags or the key")
+UNSUPPORTED = Ending("wire", False, "the plugin that calls a registered instance cannot pass the headers on")
 
 # after delivery
 
@@ -100,11 +100,6 @@ ERRORS: dict[str, type[MpregError]] = {
 
 EARLY_S = 0.05
 """Hubs report a timeout up to so long before the caller's deadline."""
-
-
-def too_old(peer: str, feature: str) -> str:
-    """Return the message of `TOO_OLD`."""
-    return f"{peer} runs a release before 0.3, which has no {feature}: update it, or send none"
 
 
 def explain_timeout(error: BaseException, service: str, timeout_s: float, took_s: float) -> None:

@@ -1,7 +1,7 @@
 """Reasons of errors, where the code alone does not say enough.
 
 A reply has a code and a message, and no field for a reason. So the message is the reason's encoding, which all
-releases share. Only this module and `compat/hubs.py` read an error's message.
+releases share. Only this module reads an error's message.
 """
 
 from enum import Enum

@@ -1,6 +1,6 @@
 """A `ServiceError` on the wire. Its class is found among those that the program has defined, and is never imported.
 
-It has the form of an application's 422, which hubs of 0.3.0 neither retry nor count as a failure.
+It has the form of an application's 422, which hubs neither retry nor count as a failure.
 """
 
 import dataclasses

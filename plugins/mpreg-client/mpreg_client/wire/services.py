@@ -142,7 +142,7 @@ class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def heartbeat_call(cluster: str, load: float | None, status: str | None, check: str, output: str) -> ClustersCall:
-    """Return the call of a heartbeat. Hubs of 0.2.0 take it if it names no check."""
+    """Return the call of a heartbeat."""
     check_texts(check=check, output=output)
     unset, cut = msgspec.UNSET, output[: CHECK_OUTPUT_BYTES_MAX + 1]
     return ClustersCall("heartbeat", id=cluster, load=load, status=status, check=check or unset, output=cut or unset)

@@ -7,7 +7,7 @@ import anyio
 from mpreg_client.runtime.calls import Ran
 from mpreg_client.runtime.handler_call import sendable, with_headers
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
-from mpreg_client.wire.outcomes import TIME_SPENT, TOO_OLD, effective_code
+from mpreg_client.wire.outcomes import TIME_SPENT, UNSUPPORTED, effective_code
 from mpreg_client.wire.payload import BYTES_TYPE, encode_payload, from_content, to_content
 from mpreg_core.api.clusters import HealthCheck
 from mpreg_core.api.headers import decode_headers, needs_support
@@ -69,7 +69,7 @@ class Callers:
             return error.code, b"", sendable(error.message), False
         spec = self._specs.get(invoke.endpoint.partition(":")[0]) if headers else None
         if spec is not None and not spec.has_headers and needs_support(envelope.headers):
-            return TOO_OLD.code, b"", f"the hub's plugin {spec.name} cannot pass headers on: upgrade it", False
+            return UNSUPPORTED.code, b"", f"the hub's plugin {spec.name} cannot pass headers on: upgrade it", False
         call = Call(
             invoke.endpoint,
             invoke.service,
@@ -100,7 +100,7 @@ class Callers:
             why = f"{invoke.endpoint} answered {answered or 'without a type'}: expected JSON, or bytes as {BYTES_TYPE}"
             return "handler_failed", b"", sendable(why), True
         if len(response) == 3 and response[2]:
-            return with_headers(answer, without_unfit_context(response[2]), envelope)
+            return with_headers(answer, without_unfit_context(response[2]))
         return "", answer, "", True
 
     async def check(self, address: str, timeout_s: float) -> str:

@@ -111,7 +111,7 @@ PLAYS = {
     endings.NO_ANSWER: no_answer,
     endings.HANDLER_FAILED: handler_failed,
 }
-ELSEWHERE = {endings.NOT_SENT, endings.HUB_LOST, endings.NODE_STOPPED, endings.TOO_OLD}
+ELSEWHERE = {endings.NOT_SENT, endings.HUB_LOST, endings.NODE_STOPPED, endings.UNSUPPORTED}
 ELSEWHERE |= {endings.REFUSED, endings.NO_BALANCER}
 """Others play these: `unit/client/test_definite.py`, `unit/api/test_departure.py`, `runtime/test_callers.py` and
 `test_refusing_balancers.py`."""

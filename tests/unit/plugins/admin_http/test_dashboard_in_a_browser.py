@@ -463,9 +463,9 @@ def test_it_says_that_there_are_no_services_and_whose_calls_are_missing(node, se
     with served() as running:
         page.open(running.url)
         page.wait("document.getElementById('services-note').innerText.startsWith('There are no services yet')")
-        called(node, "constructor", unreachable=["x"], older=["y"])
+        called(node, "constructor", unreachable=["x"])
         assert rows(page, "services")[0][:4] == ["constructor", "no instance", "0/0", "20"]
-        assert all(f"Requests from {it} are missing" in page.text("#lead-note") for it in "xy")
+        assert "Requests from x are missing" in page.text("#lead-note")
 
 
 def test_it_says_that_a_bound_has_delayed_or_cut_the_traffic(node, served, page, monkeypatch):

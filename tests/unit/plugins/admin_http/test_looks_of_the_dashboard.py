@@ -73,7 +73,7 @@ def page(window, node):
         FindingView(severity, f"{LONG} is silent", LONG, 5.0, "much", f"start {LONG}", "x")
         for severity in ("critical", "warning")
     ]
-    called(node, LONG + "healthy", older=[LONG])
+    called(node, LONG + "healthy", unreachable=[LONG])
     yield window
     window.open("about:blank")
     window.complaints()

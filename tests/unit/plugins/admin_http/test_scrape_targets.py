@@ -1,4 +1,4 @@
-"""The targets of nodes that are many, silent or of an earlier release."""
+"""The targets of nodes that are many or silent."""
 
 from types import SimpleNamespace
 
@@ -12,8 +12,8 @@ from mpreg_core import MemberSeen, NoRouteError, NotFoundError, PoolSeen
 pytestmark = pytest.mark.anyio
 
 
-def member(name, status="alive", version="new"):
-    return MemberSeen(name, "cluster", "eu", status, "hub", version, 5.0, pool="local:hub", host=f"{name}.example")
+def member(name, status="alive"):
+    return MemberSeen(name, "cluster", "eu", status, "hub", "1", 5.0, pool="local:hub", host=f"{name}.example")
 
 
 class Node:
@@ -21,9 +21,6 @@ class Node:
 
     def __init__(self, *members):
         self.members, self.asked = [*members], []
-
-    def status(self):
-        return SimpleNamespace(node=SimpleNamespace(version="new"))
 
     async def federation(self):
         return [PoolSeen("local:hub", "local", "hub", 5.0, self.members[:1], len(self.members) - 1)]
@@ -43,13 +40,11 @@ async def ports(targets):
 
 
 async def test_each_node_is_asked_once_and_one_that_cannot_say_gets_the_port_of_this_one():
-    node = Node(
-        *map(member, ("a", "b", "embedded")), member("gone", "left"), member("old", version="1"), member("silent")
-    )
+    node = Node(*map(member, ("a", "b", "embedded")), member("gone", "left"), member("silent"))
     targets = ScrapeTargets(node)
     targets.own = ScrapeTarget(9090)
-    assert await ports(targets) == {"a": 7, "b": 7, "embedded": 0, "old": 9090, "silent": 9090}
+    assert await ports(targets) == {"a": 7, "b": 7, "embedded": 0, "silent": 9090}
     node.asked.clear()
     node.members[0] = member("a", "failed")
     assert (await ports(targets))["a"] == 7
-    assert sorted(node.asked) == ["old", "silent"]
+    assert sorted(node.asked) == ["silent"]

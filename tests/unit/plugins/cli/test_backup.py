@@ -47,7 +47,7 @@ def test_a_restore_warns_of_a_copy_that_was_taken_without_a_quorum(ask, copy):
         ("", []),
         ('"federation": "test", ', ["mpreg: the backup is of the federation 'test', and this node is in 'mpreg'"]),
     ],
-    ids=["the same", "an earlier release's backup", "another"],
+    ids=["the same", "a backup that names none", "another"],
 )
 def test_a_restore_names_another_federation_before_it_asks(ask, copy, field, told):
     edit(copy, '"federation": "mpreg", ', field)
@@ -193,11 +193,11 @@ def test_nothing_changes_if_the_pool_lacks_the_room(ask, copy, monkeypatch):
 
 @pytest.mark.slow
 def test_nothing_changes_if_a_member_knows_no_restores(ask, copy, monkeypatch):
-    monkeypatch.setattr("mpreg_node.builtin.backup.api.BackupApi.others", others_of({"old": "unable"}))
+    monkeypatch.setattr("mpreg_node.builtin.backup.api.BackupApi.others", others_of({"bare": "unable"}))
     assert ask("state", "put", "copied", "2", "--scope", "pool").exit_code == 0
     refused = ask("restore", str(copy), "--yes")
     assert refused.exit_code == 1
-    assert "old would keep newer data: update mpreg there" in refused.stderr
+    assert "bare would keep newer data: unblock the backup plugin there" in refused.stderr
     assert value_of(ask, "copied") == 2
 
 

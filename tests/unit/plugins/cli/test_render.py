@@ -69,7 +69,7 @@ PICTURES = {
         },
     ),
     "doctor": (
-        doctor.draw,
+        doctor.draw_causes,
         {
             "findings": [
                 {"severity": "critical", "what": "regional hub hub-eu of region eu does not answer", "since": NOW - 75,
@@ -81,7 +81,7 @@ PICTURES = {
         },
     ),
     "doctor with many": (
-        doctor.draw,
+        doctor.draw_causes,
         {
             "findings": [
                 {"severity": "warning", "what": f"{where} is ill", "since": NOW - 5, "where": where, "affects": "Much.",
@@ -90,7 +90,7 @@ PICTURES = {
             ]
         },
     ),
-    "doctor without any": (doctor.draw, {"findings": []}),
+    "doctor without any": (doctor.draw_causes, {"findings": []}),
     "members": (
         members.draw,
         {
@@ -205,7 +205,7 @@ PICTURES = {
             "queues": [
                 {
                     "name": "mail", "pool": "global", "waiting": 12, "working": 3, "bytes": 4096, "workers": 0,
-                    "oldest_s": 64.2,
+                    "oldest_s": 64.2, "delayed": 0,
                 }
             ]
         },

@@ -6,7 +6,6 @@ from base64 import b64decode
 
 import pytest
 
-from mpreg_cli.common.http import Refused
 from mpreg_cli.inspect.members import having
 from mpreg_client.federation import LEADERS, LOCKS
 from mpreg_client.locks.barriers import BARRIERS
@@ -181,10 +180,10 @@ def test_a_lock_is_taken_once(ask):
     assert refused.stderr.startswith("mpreg: exists: ")
 
 
-def test_a_key_whose_end_is_taken_for_a_stream_is_refused_before_it_is_asked_for(ask):
-    refused = ask("state", "get", "a/watch")
-    assert refused.exit_code == 2
-    assert "use: mpreg state list a/watch" in refused.stderr
+@pytest.mark.slow
+def test_a_key_that_ends_in_watch_is_read_like_any_other(ask):
+    ask("state", "put", "a/watch", "7")
+    assert data(ask("state", "get", "a/watch", *JSON))["value"] == 7
 
 
 @pytest.mark.slow
@@ -244,17 +243,6 @@ def test_a_hub_without_clusters_says_how_to_see_the_services_of_others(ask, monk
     monkeypatch.setattr("mpreg_cli.services.instances.show", lambda *_: {"clusters": []})
     result = ask("clusters", "list")
     assert (result.exit_code, "`mpreg discover` lists the services" in result.stderr) == (0, True)
-
-
-def test_a_node_without_a_catalog_lists_the_services_that_it_knows(ask, monkeypatch):
-    def get(_, path):
-        if path == "/api/services":
-            raise Refused("not_found: no such endpoint")
-        return {"services": ["pay"]}
-
-    monkeypatch.setattr("mpreg_cli.common.http.NodeHttp.get", get)
-    result = ask("discover", *JSON)
-    assert (result.exit_code, json.loads(result.stdout)) == (0, {"services": ["pay"]})
 
 
 def test_a_service_that_is_nowhere_is_said_and_is_1(ask):

@@ -13,8 +13,8 @@ from real_nodes import until
 
 from mpreg_client import Client
 from mpreg_client.runtime.loops import stop_loops
-from mpreg_client.wire.jobs import CopiedJob, JobFailure, NewJob, Put, Remove, Removed, Show, Take
-from mpreg_core.errors import InvalidInputError, OverloadedError, WrongVersionError
+from mpreg_client.wire.jobs import CopiedJob, JobFailure, NewJob, Put, Remove, Removed, Show
+from mpreg_core.errors import InvalidInputError, OverloadedError
 from mpreg_queues.records import REJECTED, TIMED_OUT, TOO_OLD
 
 pytestmark = [pytest.mark.anyio, pytest.mark.usefixtures("virtual_clock")]
@@ -155,17 +155,6 @@ async def test_requeues_keep_the_order_and_lose_or_double_nothing(hub):
         assert (job.payload, job.attempt, job.key, job.headers, job.failure) == (payload, 1, "k", TENANT, None)
         await job.ack()
     assert await hub.feature("queues").seen() == ()
-
-
-@pytest.mark.slow
-async def test_an_older_worker_gets_trace_headers_and_is_refused_others(hub):
-    take = Take("mail", "federation", 1, 60_000, 1, 0)
-    await hub.queue("mail").put(1, headers={"baggage": "a=b"})
-    await hub.queue("mail").put(2, headers=TENANT)
-    assert len((await hub._queue_channel.ask(take)).jobs) == 1
-    with pytest.raises(WrongVersionError, match="update this worker"):
-        await hub._queue_channel.ask(take)
-    assert (await anext(hub.queue("mail").work())).attempt == 1
 
 
 async def test_a_backup_keeps_ids_headers_delays_and_causes(node):

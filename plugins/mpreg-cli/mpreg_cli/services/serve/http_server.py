@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from mpreg_cli.program.exits import DONE, say
 from mpreg_cli.program.text import clean
 from mpreg_cli.run.systemd import MICROSECONDS, notify
-from mpreg_cli.services.proxy_options import IGNORED, MODELS_CHECK, models_check
+from mpreg_cli.services.proxy_options import MODELS_CHECK, models_check
 from mpreg_cli.services.serve.child import REPEAT_S, activated_sockets, end_group, send, supervised
 from mpreg_cli.services.serve.notify_relay import NotifyRelay
 from mpreg_cli.services.serve.server_probe import Response, connections_to, is_open, probe
@@ -256,16 +256,12 @@ class HttpServer:
 
     async def _keep_registered(self, instance: Cluster, relay: NotifyRelay) -> None:
         """Register, send heartbeats, and report each change, until the hubs refuse for good."""
-        registered, reported, repeat_at = None, "", 0.0
+        registered, reported = None, ""
         while True:
             try:
                 registered = await (
                     self.client.heartbeat(instance.id) if registered else self.client.register(instance)
                 )
-                if registered.proxy != instance.proxy and anyio.current_time() >= repeat_at:
-                    repeat_at = anyio.current_time() + TTL_S  # an older node has dropped them, and may be updated
-                    with suppress(MpregError):
-                        registered = await self.client.register(instance)
                 if any(it.id == MODELS_CHECK and not it.output for it in registered.checks):  # its first poll is due
                     await anyio.sleep(PROBE_INTERVAL_S)
                     continue
@@ -310,7 +306,6 @@ def _describe(instance: Cluster, wanted: Cluster) -> str:
         what = instance.services[0]
         if any(it.id == MODELS_CHECK for it in wanted.checks):
             what += f" ({', '.join(models) or 'no model yet':.200})"
-        ignored = f"; {IGNORED}" * (instance.proxy != wanted.proxy)
-        return f"serving {what} at {instance.hub} from {instance.endpoints[0]}{ignored}; Ctrl-C to stop"
+        return f"serving {what} at {instance.hub} from {instance.endpoints[0]}; Ctrl-C to stop"
     reasons = "; ".join(check.output or check.notes for check in instance.checks if check.status != "healthy")
     return f"mpreg: {instance.hub} finds {instance.endpoints[0]} {instance.status}: {reasons:.200}"

@@ -16,7 +16,6 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
-from mpreg_client.compat.hubs import lacks_field
 from mpreg_client.flow_control.byte_window import SMALL_BYTES
 from mpreg_client.keys.write_order import raise_if_late
 from mpreg_client.wire.services import Late, Window, to_json
@@ -25,7 +24,6 @@ from mpreg_core.api.state import Scope
 from mpreg_core.errors import (
     ConflictError,
     ExistsError,
-    InvalidInputError,
     MpregError,
     NoQuorumError,
     NotFoundError,
@@ -35,7 +33,6 @@ from mpreg_core.ids import NodeId
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.state.restored_keys import RestoredKeys
-from mpreg_node.compat.versions import legacy_version_of
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, FWWRegister, Lease, LWWRegister, holder_of
 from mpreg_node.crdt.store import ABSENT
@@ -49,9 +46,6 @@ from mpreg_node.runtime.driver import Driver
 
 TAKE_CONFIRM_S = 3.0
 """Time for the read before a `take`, whose own timeout is only that of its wait for the holder."""
-
-OLDER_HUB_NS = ns(60)
-"""After a hub of an older release has refused `no_echo`, calls do without it for this long."""
 
 
 class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -82,14 +76,7 @@ class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 async def forward(call: StateCall, ask: Callable[[StateCall], Awaitable[Any]]) -> Any:
     """Send a call to another node. Raises `LateWriteError`, and what that node raised."""
-    try:
-        answer = await ask(call)
-    except InvalidInputError as error:  # hubs of an older release refuse new fields, and do without them
-        if lacks_field(error, "window"):
-            return await forward(structs.replace(call, window=None), ask)
-        if call.undecided and not lacks_field(error, "no_echo"):
-            return await forward(structs.replace(call, undecided=False), ask)
-        raise
+    answer = await ask(call)
     raise_if_late(answer)
     return answer
 
@@ -105,7 +92,6 @@ class LinearizableAccess:
         self._feature = feature
         self._commands = commands
         self._core = driver.core.itself
-        self._echoes_until_ns = 0
 
     async def act(self, call: StateCall, caller: NodeId = "") -> Any:
         """Execute an operation if this node is in the deciding pool, else forward it up the tree.
@@ -158,15 +144,9 @@ class LinearizableAccess:
 
     async def _forward(self, call: StateCall, ask: Callable[[StateCall], Awaitable[Any]]) -> Any:
         """Forward a call, so that a large value does not come back in the response."""
-        is_large = call.verb == "put" and len(msgspec.json.encode(to_json(call.value))) > SMALL_BYTES
-        if is_large and clock.now_ns() >= self._echoes_until_ns:
-            try:
-                entry = await forward(structs.replace(call, no_echo=True), ask)
-                return {"value": decode_value(encode_value(to_json(call.value))), **entry}
-            except InvalidInputError as error:
-                if not lacks_field(error, "no_echo"):
-                    raise
-                self._echoes_until_ns = clock.now_ns() + OLDER_HUB_NS
+        if call.verb == "put" and len(msgspec.json.encode(to_json(call.value))) > SMALL_BYTES:
+            entry = await forward(structs.replace(call, no_echo=True), ask)
+            return {"value": decode_value(encode_value(to_json(call.value))), **entry}
         return await forward(call, ask)
 
     async def _confirm(self, full: FullKey, timeout_s: float, grace_s: float = 0.0) -> None:
@@ -253,8 +233,6 @@ class LinearizableAccess:
             )
             raise ConflictError(message, where=call.key)
         if found != expected:
-            if found != ABSENT and expected == legacy_version_of(replication.store.payload(full)):
-                return
             now = "there is no key" if found == ABSENT else f"it has {found}"
             message = f"expected version {expected}, but {now}; another write came first: read the key again"
             raise ConflictError(message, where=call.key)

@@ -173,7 +173,7 @@ class Keys(KeyValueBase, StateApi):
         if call.window is not None or type(call.key) is not str:  # the latter raises the error that names the key
             return await self.decided.act(call)
 
-        def send(window: Window | None, left_s: float) -> Awaitable[Any]:
+        def send(window: Window, left_s: float) -> Awaitable[Any]:
             timeout_s = call.timeout if call.verb == "take" else left_s
             return self.decided.act(msgspec.structs.replace(call, window=window, timeout=timeout_s))
 

@@ -1,11 +1,12 @@
 """Collects the counts of recent calls on demand, with one query to each node of the overview.
 
-No hub adds up the responses of others, so one of an older release hides only its own callers.
+No hub adds up the responses of others, so one that does not respond hides only its own callers.
 """
 
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from math import inf
 from statistics import fmean
 from typing import Annotated
@@ -14,7 +15,7 @@ import anyio
 from msgspec import Meta, Struct, field, json
 
 from mpreg_client.wire.services import CALLS
-from mpreg_core import MpregError, NodeId, NotFoundError, PoolSeen
+from mpreg_core import MpregError, NodeId, PoolSeen
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.limits import REQUEST_BYTES_MAX
 from mpreg_core.names import Name
@@ -37,9 +38,6 @@ QUERY_BYTES = 500
 
 LEVEL_BYTES = REQUEST_BYTES_MAX // 5
 """Room in a response for the groups of each level of `coarsened`. The history takes the fifth part."""
-
-OLDER_STEPS = 12
-"""A node that does not know the query is not asked again for so many steps."""
 
 
 class CallsQuery(Struct, frozen=True):
@@ -81,7 +79,7 @@ class NodeCalls(Struct, frozen=True):
 class FederationCalls(Struct, eq=False, weakref=True):
     """The responses of all nodes, up to the wall-clock time `end`. `regions` has the region of each node.
 
-    The calls of the `unreachable` nodes, those of an `older` release and the `unlisted` ones are missing.
+    The calls of the `unreachable` nodes and the `unlisted` ones are missing.
     `size` is about the bytes that it took to gather them.
     """
 
@@ -89,7 +87,6 @@ class FederationCalls(Struct, eq=False, weakref=True):
     regions: dict[NodeId, str] = {}
     nodes: list[NodeCalls] = []
     unreachable: list[NodeId] = []
-    older: list[NodeId] = []
     unlisted: int = 0
     size: int = 0
 
@@ -111,7 +108,6 @@ class CallCollector:
     def __init__(self, context: FeatureContext, access: FeatureAccess, overview: Overview) -> None:
         self._context, self._access, self._overview = context, access, overview
         self._results: dict[CallsQuery, _Shared] = {}
-        self._older: dict[NodeId, int] = {}
         self._turns = anyio.Semaphore(QUERIES_AT_ONCE)
         self.budget = QueryBudget()
         self._views: dict[tuple[str, int], _Shared] = {}
@@ -159,12 +155,11 @@ class CallCollector:
         pools, limiter = [*earlier, *current], anyio.CapacityLimiter(ASKED_AT_ONCE)
         members = [it for pool in pools for it in pool.members]
         found = FederationCalls(query.end * STEP_S, {it.id: it.region for it in members}, [await self.on_query(query)])
-        self._older = {node: at for node, at in self._older.items() if abs(query.end - at) < OLDER_STEPS}
         silent = _live(pools) - {self._context.state.id}
-        asked = (silent & _live(current)) - self._older.keys()
+        asked = silent & _live(current)
 
         async def ask(node: NodeId) -> None:
-            try:
+            with suppress(MpregError):  # it is listed as unreachable
                 async with limiter:
                     if found.size >= bytes_max:
                         found.unlisted += 1
@@ -172,10 +167,6 @@ class CallCollector:
                         return
                     found.size += QUERY_BYTES
                     calls = await self._access.ask(node, CALLS, query, NodeCalls, timeout_s=QUERY_S, idempotent=True)
-            except MpregError as error:
-                if isinstance(error, NotFoundError):
-                    self._older[node] = query.end
-            else:
                 found.nodes.append(calls)
                 found.size += len(json.encode(calls))
                 silent.remove(node)
@@ -184,7 +175,7 @@ class CallCollector:
             async with anyio.create_task_group() as tasks:
                 for node in sorted(asked):
                     tasks.start_soon(ask, node)
-        found.unreachable, found.older = sorted(silent - self._older.keys()), sorted(silent & self._older.keys())
+        found.unreachable = sorted(silent)
         found.unlisted += sum(pool.unlisted for pool in pools)
         return found
 

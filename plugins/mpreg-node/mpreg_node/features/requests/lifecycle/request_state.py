@@ -18,7 +18,7 @@ from msgspec import Struct, field, structs
 
 from mpreg_client.calls.states import TRANSITIONS, CallState
 from mpreg_client.wire.frames import RequestEnvelope
-from mpreg_client.wire.outcomes import NO_WAY, REFUSED, TOO_OLD, Ending
+from mpreg_client.wire.outcomes import NO_WAY, REFUSED, UNSUPPORTED, Ending
 from mpreg_client.wire.retries import Failure, is_refusal
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, HOPS_MAX
@@ -210,7 +210,7 @@ class PendingRequest(Struct):
 
     def close(self, attempt: Attempt, reply: ReplyFrame) -> bool:
         """Remove an attempt that has failed. Return True if no attempt remains open."""
-        if reply.code == TOO_OLD.code and not reply.delivered:
+        if reply.code == UNSUPPORTED.code and not reply.delivered:
             self.errors.unsupported = reply.message
         if reply.delivered and not self.errors.in_doubt:
             self.errors.in_doubt = reply.message or reply.code

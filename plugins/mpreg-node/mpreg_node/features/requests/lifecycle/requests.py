@@ -647,7 +647,7 @@ class Requests(Feature):
         if was_retried:
             error = structs.replace(error, was_retried=True)
         if pending.errors.unsupported and error.code == outcomes.NO_WAY.code and not (error.delivered or error.reason):
-            error = pending.refusal(self._state.id, outcomes.TOO_OLD, pending.errors.unsupported)
+            error = pending.refusal(self._state.id, outcomes.UNSUPPORTED, pending.errors.unsupported)
         if error.code == outcomes.NO_WAY.code and pending.previous and self.hold_policy.is_transient(pending):
             error = structs.replace(error, is_transient=True)
         is_unknown = error.code == outcomes.NO_WAY.code and not (error.delivered or error.is_transient)

@@ -1,1 +1,0 @@
-"""Support for hubs and programs of earlier releases."""
