@@ -208,7 +208,10 @@ def _check_key_file(options: NatsOptions) -> None:
             if len(content) > KEY_FILE_BYTES_MAX:
                 raise ValueError(f"{name} {path}: expected at most {KEY_FILE_BYTES_MAX} bytes, got more")
             if not re.search(rb"^SU[A-Z2-7]{56}\s*$", content, re.MULTILINE):
-                raise ValueError(f"{name} {path}: expected a line with a user's nkey seed, which begins with SU")
+                expected = "a line with a user's nkey seed, which begins with SU"
+                raise ValueError(
+                    f"{name} {path}: expected {expected}; save the file as UTF-8 without a byte order mark"
+                )
 
 
 def _context(options: NatsOptions) -> ssl.SSLContext:
