@@ -62,7 +62,7 @@ PURE_LAYERS = (
 )
 IMPURE_LAYERS = (
     below("mpreg_core", "sockets durable_files"),
-    below("mpreg_client", "catalog compat flow_control"),
+    below("mpreg_client", "catalog flow_control"),
     below("mpreg_client", "keys runtime"),
     below("mpreg_client", "interfaces locks messages middleware"),
     below("mpreg_client", "connection parts queues"),
