@@ -2,7 +2,6 @@
 
 from collections import defaultdict
 from contextlib import suppress
-from dataclasses import replace
 from random import Random
 
 import pytest
@@ -10,7 +9,7 @@ from msgspec import msgpack
 from seeds import seeds
 
 from mpreg_consensus_etcd import takeover
-from mpreg_core import NS_PER_S, Proposal, UnavailableError, Voters, limits
+from mpreg_core import NS_PER_S, Proposal, UnavailableError, limits
 from mpreg_core.toolbox import compaction
 from mpreg_node.crdt import tombstones
 from mpreg_node.crdt.clock import COUNTER_BITS
@@ -318,22 +317,6 @@ def test_a_node_that_returns_brings_no_eventual_key_back_and_loses_no_write(away
     shop.until(lambda: shop.everywhere("written apart") == {1})
 
 
-@pytest.mark.parametrize("engine", ["quorum", "raft"])
-def test_nothing_is_compacted_while_a_member_has_a_version_that_cannot(engine):
-    shop = Shop(engine)
-    hub, older = shop.world.nodes["global-2"], {"quorum": 3, "raft": 1}[engine]
-    newer = hub.parts_of
-    hub.parts_of = lambda tier: [replace(it, wire=(1, older)) if it.family == "consensus" else it for it in newer(tier)]
-    for is_older in (True, False):
-        shop.world.crash("global-2")
-        shop.world.start("global-2")
-        shop.until(shop.fleet.is_whole)
-        shop.world.run(5)
-        shop.churn(25)
-        assert (shop.core("global-1").state.stacks["global"].consensus.machine.horizon().floor == 0) == is_older
-        hub.parts_of = newer
-
-
 @pytest.mark.parametrize("seed", seeds(1, 40))
 @pytest.mark.parametrize("engine", ENGINES)
 def test_swaps_stay_exclusive_through_compactions_while_members_fail_and_lose_their_disks(engine, seed):
@@ -426,24 +409,6 @@ def test_a_key_that_the_recovered_hub_had_missed_outlives_compactions(engine, be
     shop.until(lambda: shop.everywhere("missed") == {1})
     shop.churn(25)
     assert shop.read("missed", "us-east") == 1
-
-
-@pytest.mark.parametrize("engine", ["quorum", "raft"])
-def test_a_member_of_an_older_version_that_failed_and_was_forgotten_holds_nothing_up(engine):
-    shop = Shop(engine)
-    hub, older = shop.world.nodes["global-2"], {"quorum": 3, "raft": 1}[engine]
-    newer = hub.parts_of
-    hub.parts_of = lambda tier: [replace(it, wire=(1, older)) if it.family == "consensus" else it for it in newer(tier)]
-    shop.world.crash("global-2")
-    shop.world.start("global-2")
-    shop.until(shop.fleet.is_whole)
-    shop.world.crash("global-2")
-    shop.world.run(30)
-    for node in ("global-1", "us-east"):
-        voters = Voters(99, ("global-1", "us-east"))  # as a day later
-        shop.world.command(node, lambda c, it=voters: c.state.stacks["global"].consensus.call("on_voters", it))
-    shop.churn(25)
-    assert shop.core("global-1").state.stacks["global"].consensus.machine.horizon().floor
 
 
 def test_a_key_from_a_backup_is_neither_dropped_nor_decided_again():

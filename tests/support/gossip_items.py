@@ -86,7 +86,7 @@ def version_of(item: Item) -> int:
 
 
 def make_member(
-    name: str, region: str = "eu", status: str = "alive", place: tuple[float, float] | None = None, wire: int = 2
+    name: str, region: str = "eu", status: str = "alive", place: tuple[float, float] | None = None
 ) -> Member:
     return Member(
         id=name,
@@ -96,7 +96,7 @@ def make_member(
         region=region,
         address=Address("127.0.0.1", gossip=1),
         started_ms=1,
-        speaks=(Speaks("gossip", "epidemic", 1, wire), Speaks("gossip", "plumtree", 1, wire)),
+        speaks=(Speaks("gossip", "epidemic", 2, 2), Speaks("gossip", "plumtree", 2, 2)),
         coordinates=None if place is None else Coordinates(*place),
     )
 

@@ -58,11 +58,10 @@ class Pool:
         latency: Callable[[str, str], float] = lambda a, b: 0.0005,
         jitter: float = 0.5,
         know_all: bool = True,
-        wire: int = 2,
         **options: Any,
     ) -> None:
         self.strategy, self.seed, self.loss, self.options = strategy, seed, loss, options
-        self.latency, self.jitter, self.wire = latency, jitter, wire
+        self.latency, self.jitter = latency, jitter
         self.rng = random.Random(seed)
         self.now_ns = 0
         self.order = 0
@@ -89,7 +88,7 @@ class Pool:
                 self.tell(node, everyone)
 
     def add(self, name: str, region: str) -> Node:
-        node = self.nodes[name] = Node(make_member(name, region, place=self.places[region], wire=self.wire))
+        node = self.nodes[name] = Node(make_member(name, region, place=self.places[region]))
         node.machine = make_machine(self.strategy, node.me, node.replica, self.seed, self.now_ns, **self.options)
         return node
 

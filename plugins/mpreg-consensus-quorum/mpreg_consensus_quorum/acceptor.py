@@ -161,7 +161,7 @@ class Acceptor:
         """Update a proposer that lags. Each acceptor does so, so large values are only announced, and fetched once."""
         state, commits = self._state, commits_after(self._state, key, after)
         size = sum(len(each.decision.proposal.value) for each in commits)
-        if is_sent_once(key, size) and proposer not in state.pings.older:
+        if is_sent_once(key, size):
             state.out.send_to(proposer, Chosen.of(commits[-1], NO_BALLOT))
         else:
             for commit in commits:
@@ -219,7 +219,7 @@ class Acceptor:
 
     def _verdict(self, now_ns: int, sender: NodeId, slot: Slot, proposal: Proposal) -> bool | None:
         """Return True to accept, False to refuse, or None to hold. An earlier vote is repeated."""
-        if proposal.id in slot.refusals and (proposal.key != VOTERS_KEY or self._state.voter_set.has_older):
+        if proposal.id in slot.refusals and proposal.key != VOTERS_KEY:
             return False
         if proposal.key == VOTERS_KEY:
             return self._verdict_on_voters(now_ns, sender, slot, proposal)

@@ -24,8 +24,8 @@ from mpreg_core.toolbox import compress, decompress
 _decode_packed = msgspec.msgpack.Decoder(Batch | Inventory).decode
 
 
-def batched(sends: list[Send], able: set[NodeId]) -> list[Send]:
-    """Return the same messages in the same order, in fewer frames. Only the members that are `able` get a `Batch`."""
+def batched(sends: list[Send]) -> list[Send]:
+    """Return the same messages in the same order, in fewer frames."""
     if len(sends) < 2:
         return sends
     runs: list[tuple[Send, list[Batched]]] = []
@@ -36,14 +36,14 @@ def batched(sends: list[Send], able: set[NodeId]) -> list[Send]:
         if message is not None and send.to == to and 0 < len(run) < BATCH_MAX:
             run.append(message)
         else:
-            to, run = send.to, [message] if message is not None and able.issuperset(send.to) else []
+            to, run = send.to, [message] if message is not None else []
             runs.append((send, run))
     return [Send(first.to, Batch(tuple(run)), "stream") if len(run) > 1 else first for first, run in runs]
 
 
 def packed(to: NodeId, commits: list[Commit]) -> list[QuorumMessage]:
     """Return the messages that carry commits to a member that lacks them. Batches are compressed."""
-    sends = batched([Send((to,), commit, "stream") for commit in commits], {to})
+    sends = batched([Send((to,), commit, "stream") for commit in commits])
     messages = [cast("QuorumMessage", send.message) for send in sends]
     return [compressed(it) if isinstance(it, Batch) else it for it in messages]
 

@@ -159,7 +159,7 @@ class Compaction:
         It may lack keys that the lost voters decided and other nodes still hold. So the history restarts now.
         """
         ledger = self._state.ledger
-        if self.is_open or (ledger.config.cluster != NO_CLUSTER and not self._state.voter_set.cannot_compact):
+        if self.is_open or ledger.config.cluster != NO_CLUSTER:
             horizon = begun_at(ledger.horizon, wall_ms)
             decision = imposed(max(ledger.generation, ledger.known(COMPACTION_KEY)) + 1, horizon, self._state.me)
             ledger.apply(decision)

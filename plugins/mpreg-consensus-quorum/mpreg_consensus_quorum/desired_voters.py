@@ -6,7 +6,7 @@ operators vote by hand.
 
 from collections.abc import Sequence
 
-from mpreg_consensus_quorum.messages import NO_CLUSTER, NO_CONFIG_ID, WIRE, VoterConfig, VoterStatus
+from mpreg_consensus_quorum.messages import NO_CLUSTER, NO_CONFIG_ID, VoterConfig, VoterStatus
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NS_PER_S, Member, NodeId, Voters
 from mpreg_core.toolbox import Placement
@@ -42,8 +42,6 @@ class DesiredVoters:
         """Member -> the process run in its last `VoterStatus`. Only such a member can be promoted."""
         self.leavers: set[NodeId] = set()
         """Members that announced that they give up their vote."""
-        self.before_wire_5: set[NodeId] = set()
-        """Live members with a wire version below 5. They keep dead voters, and set no `votes` in a response."""
         self._placement = Placement(state.voters_max, state.voter_set.needed_of)
         self._caught_up_ns: dict[NodeId, int] = {}  # member -> until when its report counts
         self._seen: set[NodeId] = set()
@@ -53,9 +51,8 @@ class DesiredVoters:
         self._unheard_ns = started_ns + UNHEARD_NS
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> bool:
-        """Track the status and wire version of members. True if a voter failed, or a member returned."""
-        older, cannot_compact = self._state.voter_set.older, self._state.voter_set.cannot_compact
-        is_news, takes_batches, need_commits = False, self._state.out.takes_batches, self._state.voter_set.need_commits
+        """Track the status of members. True if a voter failed, or a member returned."""
+        is_news = False
         for member in members:
             self._seen.add(member.id)
             if member.status in ("failed", "left"):
@@ -67,16 +64,6 @@ class DesiredVoters:
                 self.gone.discard(member.id)
                 if member.id not in self._state.voter_set.ids:  # it must confirm again
                     self.boots.pop(member.id, None)
-            ours = (each for each in member.speaks if (each.family, each.strategy) == ("consensus", "quorum"))
-            wire = min((each.wire_max for each in ours), default=WIRE)
-            (older.add if wire < 3 else older.discard)(member.id)
-            (takes_batches.add if wire >= 6 and member.id not in self.gone else takes_batches.discard)(member.id)
-            (need_commits.add if wire < 7 and member.id not in self.gone else need_commits.discard)(member.id)
-            (self._state.pings.older.add if wire < 8 else self._state.pings.older.discard)(member.id)
-            (cannot_compact.add if wire < 4 else cannot_compact.discard)(member.id)
-            (self.before_wire_5.add if wire < 5 and member.id not in self.gone else self.before_wire_5.discard)(
-                member.id
-            )
         if any(member.status == "left" and member.id not in self._due_ns for member in members):
             self.forget(now_ns)  # a guest was never desired, so no `change` follows
         self._set_learners()
@@ -102,9 +89,6 @@ class DesiredVoters:
         concerned = {*self.ids, *self._state.voter_set.ids}
         if not concerned:  # a new engine learns the members first
             return
-        self._state.voter_set.older -= self.gone - concerned
-        self._state.pings.older -= self.gone - concerned
-        self._state.voter_set.cannot_compact -= self.gone - {*self.ids}
         if now_ns >= self._unseen_until_ns:
             self._seen -= self.gone - concerned
             self.gone &= concerned
@@ -130,8 +114,8 @@ class DesiredVoters:
             self.boots[member] = status.boot
             if is_new:
                 self._caught_up_ns.pop(member, None)
-            # Before the bootstrap there is nothing to learn, and an older member is no learner. A response must do.
-            needs_no_report = voter_set.config_id == NO_CONFIG_ID or member in self._state.pings.older
+            # Before the bootstrap there is nothing to learn, so a response must do.
+            needs_no_report = voter_set.config_id == NO_CONFIG_ID
             if member not in voter_set.ids and (status.caught_up or (needs_no_report and not status.asks)):
                 is_new = not self.has_caught_up(now_ns, member)
                 self._caught_up_ns[member] = now_ns + CAUGHT_UP_NS
@@ -233,7 +217,7 @@ class DesiredVoters:
 
     def _dead(self, now_ns: int) -> list[NodeId]:
         """Return the remaining voters that may be removed because they are dead."""
-        if not self._state.is_auto_voting or not self.before_wire_5.isdisjoint(self._state.voter_set.ids):
+        if not self._state.is_auto_voting:
             return []
         return sorted(node for node in self._kept(now_ns) if now_ns - self._gone_ns.get(node, now_ns) >= DEAD_NS)
 

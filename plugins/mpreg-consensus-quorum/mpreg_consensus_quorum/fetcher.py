@@ -184,7 +184,7 @@ class Fetcher:
                 continue
             frame_ns = min(next(iter(source.window)).size, ITEM_BYTES_MAX) * NS_PER_S // BYTES_PER_S_MIN
             is_silent = now_ns - source.heard_ns >= max(state.retry_ns // 2, 2 * state.phase_ns) + frame_ns
-            if is_silent and (node in state.pings.older or state.voter_set.others != (node,)):
+            if is_silent and state.voter_set.others != (node,):
                 self.give_up(node)
             else:
                 state.pings.ping(node)

@@ -481,10 +481,9 @@ class Quorum:
         self._state.end(now_ns, tracked.proposal, "rejected", dict.fromkeys(refusals, False))
 
     def _on_fetch(self, now_ns: int, sender: NodeId, message: Fetch) -> None:
-        commits, is_older = commits_for(self._state, message), sender in self._state.pings.older
-        for response in commits if is_older else packed(sender, commits):
+        for response in packed(sender, commits_for(self._state, message)):
             self._state.out.send_to(sender, response)
-        if not message.history_bytes:  # an older acceptor has dropped the request that made it fetch
+        if not message.history_bytes:  # an acceptor that lacks the configuration has dropped the request
             for key, _ in message.wants[:FETCH_MAX]:
                 self._proposer.resend(sender, key)
 

@@ -13,11 +13,6 @@ from mpreg_core import DECODE_ERRORS, ITEM_BYTES_MAX, KEY_BYTES_MAX, Horizon, No
 from mpreg_core.toolbox import COMPACTION_KEY
 
 WIRE = 8
-"""Version 1 refuses ballots of round 0. Up to version 2, the refusal of a configuration is final. Up to version 3,
-members do not compact. Up to version 4, they refuse to remove a dead voter. Up to version 5, they know no `Batch`.
-Up to version 6, they do not look for the commits that a failed proposer held (`series`). Up to version 7, they know no
-`Ping`, `Chosen` or `Packed`, report no sizes, and catch up only as voters.
-"""
 
 NUMBER_MAX = 1 << 53
 """Upper bound of valid rounds, instances and times."""

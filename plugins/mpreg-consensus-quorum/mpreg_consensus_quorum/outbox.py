@@ -33,7 +33,6 @@ class Outbox:
         self._me = me
         self._ledger = ledger
         self._checkpoint_bytes = 0
-        self.takes_batches: set[NodeId] = set()  # members with a wire version from 6
         self._sends: list[Send] = []
         self._held: dict[tuple[NodeId, ...], tuple[int, list[Send]]] = {}  # receivers -> deadline, commits
         self._released: list[Send] = []
@@ -163,10 +162,10 @@ class Outbox:
         if self._held and self._sends:
             receivers = {node for send in self._sends for node in send.to}
             self._release([to for to in self._held if not receivers.isdisjoint(to)])
-        effects: list[Effect] = [*batched(self._released + self._sends, self.takes_batches), *self._emits]
+        effects: list[Effect] = [*batched(self._released + self._sends), *self._emits]
         self._released, self._sends, self._emits = [], [], []
         if self._is_awaited:
-            effects += [self._record(), *batched(self._responses, self.takes_batches)]
+            effects += [self._record(), *batched(self._responses)]
             self._responses = []
         return effects
 

@@ -16,14 +16,10 @@ class Pings:
         self._out = out
         self.number = 1
         self.due: set[NodeId] = set()
-        self.older: set[NodeId] = set()
-        """Members with a wire version below 8. Only a timer can tell that a message to them was lost."""
 
-    def ping(self, member: NodeId) -> bool:
-        """Ping a member at the end of this step. False if it is too old for that."""
-        if member not in self.older:
-            self.due.add(member)
-        return member in self.due
+    def ping(self, member: NodeId) -> None:
+        """Ping a member at the end of this step."""
+        self.due.add(member)
 
     def flush(self) -> None:
         """Send the pings that are `due`."""
@@ -49,7 +45,8 @@ class PageRequests[Request: (InventoryRequest, StateTransferRequest, Scan)]:
 
     def send(self, to: NodeId, request: Request) -> None:
         """Request a page."""
-        if to in self._open and self._pings.ping(to):
+        if to in self._open:
+            self._pings.ping(to)
             self._waiting[to] = request
         else:
             self._open[to] = self._pings.number

@@ -64,7 +64,7 @@ SPEC: ConsensusSpec[QuorumOptions, QuorumMessage] = ConsensusSpec(
         Packed,
     ),
     create=create,
-    wire=(1, WIRE),
+    wire=(WIRE, WIRE),
 )
 
 

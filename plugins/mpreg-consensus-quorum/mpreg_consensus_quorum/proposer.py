@@ -281,11 +281,11 @@ class Proposer:
             self._broadcast(now_ns, campaign)
 
     def _is_large(self, campaign: Campaign) -> bool:
-        """True if the phase's request or response may take more than one packet, and the late acceptors take pings."""
+        """True if the phase's request or response may take more than one packet, and an acceptor is late."""
         state, slot = self._state, self._state.ledger.slots.get(campaign.key)
         size = len(campaign.value.value) if campaign.value else slot.value_bytes() if slot else 0
         late = {*state.voter_set.others} - campaign.responders()
-        return size > DATAGRAM_BYTES_MAX and bool(late) and state.pings.older.isdisjoint(late)
+        return size > DATAGRAM_BYTES_MAX and bool(late)
 
     def _ping_late(self, now_ns: int, campaign: Campaign) -> None:
         state = self._state
@@ -333,7 +333,7 @@ class Proposer:
             if campaign.refusers:
                 self._reject(now_ns, campaign)
             elif own is not None and own.id in self.open:
-                slot.losses += not self._state.pings.older  # an older member would lose each tie
+                slot.losses += 1
                 if decision.instance == known_before + 1 or own.id not in campaign.proposed:
                     self._queues.setdefault(key, deque()).appendleft(own)
                 else:  # it may have won one of the skipped instances, so it must not be retried
@@ -376,7 +376,7 @@ class Proposer:
                     proposal = structs.replace(proposal, above=newest)
                 campaign = Campaign(key, known + 1, proposal, now_ns + proposal.timeout_ns)
                 is_fast = self._fast_path.pop(key, 0) == known + 1 and key not in self._campaigns
-                if is_fast and not voter_set.has_older:
+                if is_fast:
                     self._accept_round_zero(now_ns, campaign, proposal)
                 else:
                     self._prepare(now_ns, campaign)
@@ -454,9 +454,7 @@ class Proposer:
             added = voter_config.ids if voter_config else ()
             receivers = {*state.voter_set.others, *state.learners, value.proposer, *added}
             if is_sent_once(campaign.key, len(value.value)):
-                asked = (
-                    {*(campaign.asked or state.voter_set.others)} - state.pings.older - campaign.nacked - campaign.no
-                )
+                asked = {*(campaign.asked or state.voter_set.others)} - campaign.nacked - campaign.no
                 state.out.send(sorted(asked), Chosen.of(commit, campaign.ballot))
                 receivers -= asked
             state.out.send(sorted(receivers), commit)

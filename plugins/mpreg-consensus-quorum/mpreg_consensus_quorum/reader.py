@@ -192,7 +192,7 @@ class Reader:
             since = message.since if message.boot == boot else 0
             entries, upto, more = state.ledger.inventory(since, message.page_bytes)
             page = Inventory(message.nonce, boot, since, upto, more, entries)
-            is_packed = (more or message.page_bytes) and sender not in state.pings.older  # a read's list is short
+            is_packed = more or message.page_bytes  # a read's list is short
             state.out.send_to(sender, compressed(page) if is_packed else page, _lane(message.nonce))
 
     def on_inventory(self, now_ns: int, sender: NodeId, message: Inventory) -> None:
@@ -216,8 +216,7 @@ class Reader:
         waiting = self.pages.end(sender) if message.upto > known or not message.more else None
         nonce = max(message.nonce, waiting.nonce) if waiting else message.nonce
         if message.more and message.upto > message.since:
-            if message.upto > known or sender not in state.pings.older:
-                self._request_inventory(sender, nonce, is_next_page=True)
+            self._request_inventory(sender, nonce, is_next_page=True)
         else:
             if self._round is not None and message.nonce == self._round.nonce:
                 if sender not in self._round.reported:

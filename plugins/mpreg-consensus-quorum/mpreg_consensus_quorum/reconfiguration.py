@@ -130,7 +130,7 @@ class Reconfiguration:
         """Return the live voters that have not reported as active, if a quorum without this node waits for them."""
         voter_set = self._state.voter_set
         live = {*voter_set.others} - self._desired.gone
-        inactive = (live & self._awaited) - self._desired.before_wire_5  # those do not report it
+        inactive = live & self._awaited
         return sorted(inactive) if len(live - inactive) < voter_set.needed <= len(live) else []
 
     def on_leave(self, now_ns: int) -> None:
@@ -462,7 +462,7 @@ class Reconfiguration:
     def _accepts(self, now_ns: int, voter_config: VoterConfig, sender: NodeId) -> bool:
         """True if this node votes for a configuration. Queries the members about which it disagrees."""
         self._query_some([node for node in self._desired.disputed(now_ns, voter_config) if node != sender])
-        if self._desired.loses_quorum(voter_config.ids, sender):  # it has missed a failure, or is of 0.2.0
+        if self._desired.loses_quorum(voter_config.ids, sender):  # it has missed a failure
             return False
         return self._desired.accepts_config(now_ns, voter_config, sender)
 

@@ -42,7 +42,7 @@ class Series:
     @property
     def is_running(self) -> bool:
         """True if another proposal is likely to follow at once, and the pool allows a series."""
-        return self._length > SERIES_MIN and self._state.is_auto_voting and not self._state.voter_set.need_commits
+        return self._length > SERIES_MIN and self._state.is_auto_voting
 
     def on_proposal(self, now_ns: int, *, is_concurrent: bool) -> None:
         """Count a new proposal of this node."""

@@ -82,7 +82,7 @@ class PaxosState:
     def wants_compaction(self) -> bool:
         """True if the next configuration should start a compaction."""
         ledger = self.ledger
-        is_held_up = self.is_paused or self.is_closing or ledger.config.closes or self.voter_set.cannot_compact
+        is_held_up = self.is_paused or self.is_closing or ledger.config.closes
         return not is_held_up and is_compaction_due(len(ledger.tombstones), len(ledger.slots))
 
     @property

@@ -18,12 +18,6 @@ class VoterSet:
         """
         self.forgot: set[NodeId] = set()
         """Voters that lost their state in this epoch. They do not vote in it again."""
-        self.older: set[NodeId] = set()
-        """Members with a wire version below 3."""
-        self.cannot_compact: set[NodeId] = set()
-        """Members with a wire version below 4."""
-        self.need_commits: set[NodeId] = set()
-        """Members with a wire version below 7."""
         self.ids: frozenset[NodeId] = frozenset()
         self.others: tuple[NodeId, ...] = ()
         self.needed = 0
@@ -40,11 +34,6 @@ class VoterSet:
     def epoch(self) -> int:
         """The number of this configuration within its cluster."""
         return self.config_id.epoch
-
-    @property
-    def has_older(self) -> bool:
-        """True if a voter has an older version, so that the rules of that one hold."""
-        return not self.older.isdisjoint(self.ids)
 
     def needed_of(self, voters: int) -> int:
         """Return the quorum size for a number of voters."""

@@ -1,11 +1,8 @@
 """Tombstone compaction: the leader appends the next horizon, and all members apply it at the same log index."""
 
-from collections.abc import Sequence
-
 from mpreg_consensus_raft.leader import Leader
-from mpreg_consensus_raft.messages import wire_of
 from mpreg_consensus_raft.state import RaftState
-from mpreg_core import Compacted, Horizon, Member, NodeId, Proposal
+from mpreg_core import Compacted, Horizon, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY, begun_at, encode_horizon, is_compaction_due, next_horizon
 
 
@@ -15,7 +12,6 @@ class Compaction:
     def __init__(self, state: RaftState, leader: Leader) -> None:
         self._state = state
         self._leader = leader
-        self._outdated: set[NodeId] = set()
         self._proposed = ""
         self._reported_floor = self._recovered_ms = 0
 
@@ -24,16 +20,6 @@ class Compaction:
         """The applied horizon. Before the first compaction, the log's history begins at its bootstrap."""
         horizon, cluster = self._state.applied.horizon, self._state.cluster
         return horizon if horizon.floor or cluster is None else begun_at(horizon, cluster.founded_ms)
-
-    def on_members(self, members: Sequence[Member]) -> None:
-        """Track members whose wire version cannot compact. Any such member blocks compaction."""
-        for member in members:
-            is_older = wire_of(member) < 2 and member.status != "left"
-            (self._outdated.add if is_older else self._outdated.discard)(member.id)
-
-    def on_gone(self, node: NodeId) -> None:
-        """Stop a failed member that is no longer a desired voter from blocking compaction."""
-        self._outdated.discard(node)
 
     def on_recovered(self, wall_ms: int) -> None:
         """Restart the log's history now: it may lack keys that lost voters decided and other nodes hold."""
@@ -47,7 +33,7 @@ class Compaction:
             state.emit(Compacted(self._reported_floor))
         is_recovered = applied.horizon.oldest < self._recovered_ms
         is_due = is_recovered or is_compaction_due(len(applied.tombstones), len(applied.keys))
-        if state.role != "leader" or self._outdated or not is_due:
+        if state.role != "leader" or not is_due:
             return
         last = applied.last_index_of(COMPACTION_KEY)
         name = f"compaction-{state.term}-{last}"

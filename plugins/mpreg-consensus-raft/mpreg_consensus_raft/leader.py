@@ -228,7 +228,7 @@ class Leader:
             entries = log.between(progress.next, ENTRIES_MAX, min(window.chunk_bytes, APPEND_BYTES))
             previous, last = progress.next - 1, progress.next - 1 + len(entries)
             message, size = self._append_entries(node, previous, entries), log.bytes_after(previous, last)
-            state.send(node, message if last > state.commit else self._packed(node, message, size, len(entries)))
+            state.send(node, message if last > state.commit else _packed(message, size, len(entries)))
             window.on_sent(now_ns, (last, self._round), size)
             progress.next, empty = last + 1, False
         if empty:  # a member that lacks compacted entries rejects this, and gets a snapshot
@@ -240,10 +240,6 @@ class Leader:
         assert term is not None
         stay = self._depends_on(node) if node in state.gone else node in state.draining
         return AppendEntries(state.cluster, state.term, previous, term, state.commit, self._round, entries, stay)
-
-    def _packed(self, node: NodeId, message: RaftMessage, size: int, entries: int) -> RaftMessage:
-        is_worthwhile = node in self._state.takes_packed and size <= entries * PACKED_ENTRY_BYTES_MAX
-        return Packed(data) if is_worthwhile and (data := compress(message)) else message
 
     def _rewind(self, progress: Progress) -> None:
         """Give up the messages in flight. A new round tells the responses to them from later ones."""
@@ -282,7 +278,7 @@ class Leader:
             chunk = InstallSnapshot(
                 state.cluster, state.term, index, term, progress.offset, len(data), part, self._round
             )
-            state.send(node, self._packed(node, chunk, len(data), len(state.applied.keys)))
+            state.send(node, _packed(chunk, len(data), len(state.applied.keys)))
             progress.offset, empty = progress.offset + len(part), False
             if part:
                 window.on_sent(now_ns, (progress.offset, self._round), len(part))
@@ -539,3 +535,8 @@ class Leader:
         self._lease_until_ns, self._no_lease_until_ns = -1, now_ns + 3 * state.election_ns
         state.send_after_persist(self._transferee, TimeoutNow(state.cluster, state.term))
         self._transferee, self._append_from_ns = "", now_ns + state.heartbeat_ns // 2
+
+
+def _packed(message: RaftMessage, size: int, entries: int) -> RaftMessage:
+    is_worthwhile = size <= entries * PACKED_ENTRY_BYTES_MAX
+    return Packed(data) if is_worthwhile and (data := compress(message)) else message

@@ -45,7 +45,6 @@ from mpreg_consensus_raft.messages import (
     RequestVote,
     RequestVoteResponse,
     TimeoutNow,
-    wire_of,
 )
 from mpreg_consensus_raft.options import RaftOptions
 from mpreg_consensus_raft.requests import LocalRequests
@@ -158,14 +157,11 @@ class Raft:
             else:
                 state.gone.pop(member.id, None)
             state.note_draining(member)
-            takes_packed = wire_of(member) >= 3 and member.id not in state.gone
-            (state.takes_packed.add if takes_packed else state.takes_packed.discard)(member.id)
             if member.status == "left":
                 state.members.discard(member.id)
             elif len(state.members) < MEMBERS_PER_POOL_MAX:
                 state.members.add(member.id)
         self._closure.on_members(members)
-        self._compaction.on_members(members)
         self._forget([member.id for member in members if member.status == "left"])
         self._leader.transfer_if_draining(now_ns)
         return self._finish(now_ns)
@@ -175,7 +171,6 @@ class Raft:
         for node in gone:
             if node not in self._state.desired:
                 self._state.gone.pop(node, None)
-                self._compaction.on_gone(node)
 
     def on_voters(self, now_ns: int, voters: Voters) -> Effects:
         """Set the desired voters. The leader moves the log's configuration towards them."""

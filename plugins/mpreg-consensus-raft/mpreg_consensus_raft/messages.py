@@ -4,10 +4,9 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
-from mpreg_core import Member, NodeId, Proposal
+from mpreg_core import NodeId, Proposal
 
 WIRE = 3
-"""Members with version 1 do not compact: they would apply the log differently. Up to 2, they know no `Packed`."""
 
 NUMBER_MAX = 1 << 53
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
@@ -206,12 +205,6 @@ MESSAGES = (
     ClusterQueryResponse,
     Packed,
 )
-
-
-def wire_of(member: Member) -> int:
-    """Return the highest wire version that a member speaks."""
-    ours = (each for each in member.speaks if (each.family, each.strategy) == ("consensus", "raft"))
-    return min((each.wire_max for each in ours), default=WIRE)
 
 
 def highest(message: RaftMessage) -> int:

@@ -20,7 +20,7 @@ SPEC: ConsensusSpec[RaftOptions, RaftMessage] = ConsensusSpec(
     options=RaftOptions,
     messages=MESSAGES,
     create=create,
-    wire=(1, WIRE),
+    wire=(WIRE, WIRE),
 )
 
 

@@ -114,8 +114,6 @@ class RaftState:
         """The members that the node wants as voters, sorted. Those not in `config` are learners."""
         self.members: set[NodeId] = set()
         """Members of the pool that have not left."""
-        self.takes_packed: set[NodeId] = set()
-        """Live members with a wire version from 3."""
         self.gone: dict[NodeId, int] = {}
         """Failed or departed member -> time when that was first reported, ns."""
         self.draining: set[NodeId] = set()

@@ -132,7 +132,7 @@ class EpidemicMachine:
         self._peers = Peers(context.me, selection.ranks)
         self._offers = ItemOffers(context.replica, PROTOCOL, WIRE)
         self._fetcher = ItemFetcher(context, self._was_seen, self._compare_again)
-        self._pusher = Pusher(context.now_ns, options, selection, self._peers, context.rng, self._offers)
+        self._pusher = Pusher(context.now_ns, options, selection, self._peers, context.rng)
         self._seen = Seen()
         self._recent = Recent(max(HOLD_INTERVALS * self._interval_ns, HOLD_NS_MIN), options.max_gossip_messages)
         self._repair_sender = RepairSender(context.now_ns, options, self._offers, self._recent)

@@ -7,7 +7,7 @@ The exchanges are stateless: each response depends only on what the responder ho
     Digest -> Ids -> News or Pull -> News                                        the recent messages, by their ids
 
 Large items and long repairs are offered instead: Offer -> Fetch -> News, Fetched (`mpreg_core.toolbox.ItemOffers`).
-In wire version 1, `Stamps` and `Ids` without leaves and slices offer large items, and repairs come in chunks.
+A member that the sender does not know yet gets a long repair in chunks.
 """
 
 from typing import Annotated, get_args
@@ -89,7 +89,7 @@ class Leaves(Struct, frozen=True, array_like=True, tag=5):
 
 
 class Stamps(Struct, frozen=True, array_like=True, tag=6):
-    """All (key, stamp) that the sender holds in the leaves it names (branch * DIGEST_FANOUT + leaf); or an offer."""
+    """All (key, stamp) that the sender holds in the leaves it names (branch * DIGEST_FANOUT + leaf)."""
 
     leaves: Annotated[tuple[Annotated[int, Meta(ge=0, lt=LEAVES)], ...], Meta(max_length=LEAVES)]
     entries: tuple[tuple[str, Uint63], ...]
@@ -102,7 +102,7 @@ class Want(Struct, frozen=True, array_like=True, tag=7):
 
 
 class Ids(Struct, frozen=True, array_like=True, tag=8):
-    """The ids of the recent messages that the sender holds in the slices it names; or an offer."""
+    """The ids of the recent messages that the sender holds in the slices it names."""
 
     seconds: Annotated[tuple[int, ...], Meta(max_length=2 * SLICES_MAX)]
     ids: MessageIds

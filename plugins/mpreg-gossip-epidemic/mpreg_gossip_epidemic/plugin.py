@@ -23,7 +23,7 @@ def _spec(name: str, summary: str) -> EpidemicSpec:
         messages=MESSAGES,
         create=create,
         protocol=PROTOCOL,
-        wire=(1, WIRE),
+        wire=(WIRE, WIRE),
     )
 
 

@@ -1,16 +1,15 @@
 """The push phase: new items are sent to the selected targets, in batches if they arrive close together."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from random import Random
 
-from mpreg_core import NS_PER_MS, Item, NodeId, Send
-from mpreg_core.toolbox import OFFER_ABOVE, ItemOffers, Offer
+from mpreg_core import NS_PER_MS, NodeId, Send
+from mpreg_core.toolbox import OFFER_ABOVE, Offer
 from mpreg_gossip_epidemic.codec import pack
-from mpreg_gossip_epidemic.messages import Carried, Ids, Stamps
+from mpreg_gossip_epidemic.messages import Carried
 from mpreg_gossip_epidemic.options import EpidemicOptions
 from mpreg_gossip_epidemic.peers import Peers
 from mpreg_gossip_epidemic.push_queue import PushQueue, QueuedItem
-from mpreg_gossip_epidemic.recent import version_id
 from mpreg_gossip_epidemic.selection import Selection, crossing_targets, push_targets
 
 BATCH_DELAY_NS = 5 * NS_PER_MS
@@ -20,10 +19,7 @@ BATCH_DELAY_NS = 5 * NS_PER_MS
 class Pusher:
     """Queues and sends pushes. `due_ns` is the next flush; None if the queue is empty."""
 
-    def __init__(
-        self, now_ns: int, options: EpidemicOptions, selection: Selection, peers: Peers, rng: Random, offers: ItemOffers
-    ) -> None:
-        self._offers = offers
+    def __init__(self, now_ns: int, options: EpidemicOptions, selection: Selection, peers: Peers, rng: Random) -> None:
         self._options = options
         self._selection = selection
         self._peers = peers
@@ -76,18 +72,7 @@ class Pusher:
         sends: list[Send] = []
         if len(small) < len(items):
             large = [carried.item for carried in items if len(carried.item.payload) > OFFER_ABOVE]
-            if newer := tuple(peer for peer in targets if peer in self._offers.peers):
-                sends += (Send(newer, offer) for item in large for offer in Offer.of((item,)))
-            if older := tuple(peer for peer in targets if peer not in newer):
-                sends += (Send(older, offer) for offer in _offers_of_wire_1(large))
+            sends += (Send(targets, offer) for item in large for offer in Offer.of((item,)))
         messages = pack(small, self._options.max_message_size, self._options.compression_enabled)
         sends += (Send(targets, message, lane) for message, lane in messages)
         return sends
-
-
-def _offers_of_wire_1(items: Iterable[Item]) -> Iterable[Stamps | Ids]:
-    for item in items:
-        if item.kept:
-            yield Stamps((), ((item.key, item.stamp),))
-        else:
-            yield Ids((), (version_id(item.key, item.stamp),))

@@ -1,7 +1,8 @@
 """Flow control for anti-entropy: chunked transfers, a token bucket, and suppression of duplicate requests.
 
-A member that lacks much gets an offer, and fetches the items at its own pace. One of wire version 1 gets one chunk, and
-the sender keeps a cursor. When it has applied a chunk (`News.more`), it sends a `Digest`, which releases the next.
+A member that lacks much gets an offer, and fetches the items at its own pace. A member that the sender does not know
+yet gets one chunk, and the sender keeps a cursor. When the member has applied a chunk (`News.more`), it sends a
+`Digest`, which releases the next.
 """
 
 from collections.abc import Iterable, Iterator

@@ -81,7 +81,7 @@ class AntiEntropy:
         effects = self.send_repair(now_ns, sender, (Carried(item, 1) for item in items))
         wanted = {key: ours.get(key, 0) for key, stamp in theirs.stamps.items() if ours.get(key) != stamp}
         if wanted and not theirs.answer:
-            is_shorter = sender in self._offers.peers and len(wanted) < len(ours)
+            is_shorter = len(wanted) < len(ours)
             answer = Stamps((), wanted, True) if is_shorter else Stamps(theirs.branches, ours, True, theirs.first_leaf)
             effects.append(Send((sender,), answer, "stream"))
         return effects

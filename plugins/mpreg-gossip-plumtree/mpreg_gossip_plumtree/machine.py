@@ -249,12 +249,8 @@ class Plumtree:
             return
         self._waiting.setdefault(source, []).append(carried)
         self._waits += 1
-        if not self._is_offered(carried.item):
+        if not _is_offered(carried.item):
             self._tree.announce(id_, source)
-
-    def _is_offered(self, item: Item) -> bool:
-        """True for a large item. On a thin link, its graft timer would expire while its eager push is on its way."""
-        return len(item.payload) > OFFER_ABOVE and self._offers.peers.issuperset(self._view.linked)
 
     def _send_on(self, now_ns: int) -> list[Effect]:
         if not self._waits:
@@ -267,9 +263,9 @@ class Plumtree:
     def _flush(self, now_ns: int) -> list[Effect]:
         effects: list[Effect] = []
         for source, waiting in self._waiting.items():
-            items = [carried for carried in waiting if not self._is_offered(carried.item)]
+            items = [carried for carried in waiting if not _is_offered(carried.item)]
             if len(items) < len(waiting) and (linked := tuple(peer for peer in self._view.linked if peer != source)):
-                large = [carried.item for carried in waiting if self._is_offered(carried.item)]
+                large = [carried.item for carried in waiting if _is_offered(carried.item)]
                 effects += [Send(linked, offer, "stream") for offer in Offer.of(large)]
             to = tuple(peer for peer in self._tree.eager if peer != source)
             if to:
@@ -373,3 +369,8 @@ def _delivered(carried: Carried) -> Delivered:
     return Delivered(
         item.key, item.stamp, item.payload, item.origin, item.born_ms, carried.hops, item.kept, item.priority
     )
+
+
+def _is_offered(item: Item) -> bool:
+    """True for a large item. On a thin link, its graft timer would expire while its eager push is on its way."""
+    return len(item.payload) > OFFER_ABOVE

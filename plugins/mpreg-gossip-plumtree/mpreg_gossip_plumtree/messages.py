@@ -3,7 +3,7 @@
 Neighbor -> NeighborResponse | Disconnect       the overlay (HyParView)
 Gossip, IHave -> Graft -> Gossip, Prune         the broadcast tree (Plumtree)
 Digest -> DigestMismatch -> Stamps -> Gossip    anti-entropy with any member
-Offer -> Fetch -> Gossip, Fetched               large items and long repairs, since wire version 2
+Offer -> Fetch -> Gossip, Fetched               large items and long repairs
 """
 
 from typing import Annotated, get_args
@@ -93,8 +93,8 @@ class DigestMismatch(Struct, frozen=True, array_like=True, tag=9):
 class Stamps(Struct, frozen=True, array_like=True, tag=10):
     """The versions held below some branches, counted from `first_leaf` on in each: one message may not hold all.
 
-    If `answer`, the receiver does not answer with stamps again. Since wire version 2, an answer without branches has
-    only the keys that differ, and requests them.
+    If `answer`, the receiver does not answer with stamps again. An answer without branches has only the keys
+    that differ, and requests them.
     """
 
     branches: BranchNumbers

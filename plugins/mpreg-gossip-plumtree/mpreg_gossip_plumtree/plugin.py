@@ -20,7 +20,7 @@ SPEC: GossipSpec[PlumtreeOptions, PlumtreeMessage] = GossipSpec(
     options=PlumtreeOptions,
     messages=MESSAGES,
     create=create,
-    wire=(1, WIRE),
+    wire=(WIRE, WIRE),
 )
 
 

@@ -14,7 +14,6 @@ from mpreg_consensus_quorum import ledger as module
 from mpreg_consensus_quorum.ledger import Ledger
 from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
-    WIRE,
     Accept,
     Accepted,
     Ballot,
@@ -38,7 +37,7 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.records import ManualVote, Promised, RecordBatch, Refused, Voted, decode_all
-from mpreg_core import Decided, Emit, Proposal, Send, Speaks, StorageError, Voters
+from mpreg_core import Decided, Emit, Proposal, Send, StorageError, Voters
 
 CLUSTER = ClusterId(0, "n0")
 STAMP = ConfigId(2, CLUSTER)
@@ -533,20 +532,17 @@ def votes_on_list(solo: Any, round: int, ids: tuple[str, ...], life_of_d: int = 
     return [each.yes for _ in range(2) for each in solo.hear("a", accept) if isinstance(each, Vote)]
 
 
-@pytest.mark.parametrize(("wire_max", "yes"), [(WIRE, True), (3, True), (2, False)])
 @pytest.mark.parametrize("status", ["alive", "failed"])
 @pytest.mark.parametrize("ids", [ALL, ("a", "b", "c", "me")])
-def test_a_refused_list_is_finished_once_a_voter_lost_its_memory_unless_an_older_voter_counts_on_the_no(
-    make_solo: Any, ids: tuple[str, ...], status: str, wire_max: int, yes: bool
+def test_a_refused_list_is_finished_once_a_voter_lost_its_memory(
+    make_solo: Any, ids: tuple[str, ...], status: str
 ) -> None:
     solo = make_solo()
-    solo.call(
-        "on_members", [structs.replace(member("b", status), speaks=(Speaks("consensus", "quorum", 1, wire_max),))]
-    )
+    solo.call("on_members", [member("b", status)])
     assert votes_on_list(solo, 1, ids, life_of_d=5) == [False]
     assert votes_on_list(solo, 2, ids, life_of_d=5) == [False, False]
     solo.hear("d", VoterStatus(STAMP, 9, forgot=True))
-    assert votes_on_list(solo, 50, ids, life_of_d=5) == [yes, yes]
+    assert votes_on_list(solo, 50, ids, life_of_d=5) == [True, True]
 
 
 def test_a_list_with_an_old_life_of_a_newcomer_gets_no_yes(make_solo: Any) -> None:

@@ -1,8 +1,6 @@
 """Concurrent proposals share messages and records."""
 
 import pytest
-from msgspec import structs
-from quorum_story import member
 
 from mpreg_consensus_quorum.batches import batched, unpacked
 from mpreg_consensus_quorum.messages import (
@@ -19,7 +17,7 @@ from mpreg_consensus_quorum.messages import (
     Packed,
     Vote,
 )
-from mpreg_core import FRAME_BYTES_MAX, KEY_BYTES_MAX, Proposal, Send, Speaks
+from mpreg_core import FRAME_BYTES_MAX, KEY_BYTES_MAX, Proposal, Send
 from mpreg_core.frames.codec import encode_body
 
 
@@ -36,52 +34,36 @@ def test_fifty_proposals_cost_the_messages_and_records_of_two(make_pool):
     assert cost_of(make_pool(3), 50) == cost_of(make_pool(3), 2)
 
 
-def test_a_member_of_an_older_release_gets_no_batch(make_pool):
-    pool = make_pool(3)
-    older = structs.replace(member("n2"), speaks=(Speaks("consensus", "quorum", 1, 5),))
-    pool.step(pool.nodes["n0"], lambda machine: machine.on_members(pool.now_ns, [older]))
-    sent, send = [], pool.send
-    pool.send = lambda process, it: (sent.append(it), send(process, it))
-    cost_of(pool, 5)
-    assert [it for it in sent if "n2" in it.to and isinstance(it.message, Batch)] == []
-
-
-@pytest.mark.parametrize(("wire", "kind"), [(7, Batch), (8, Packed)])
-def test_fetched_decisions_are_compressed_for_a_member_that_knows_it(make_pool, wire, kind):
+def test_fetched_decisions_are_compressed(make_pool):
     pool = make_pool(3)
     cost_of(pool, BATCH_MAX)
-    asker = structs.replace(member("n2"), speaks=(Speaks("consensus", "quorum", 1, wire),))
     machine = pool.nodes["n0"].machine
-    machine.on_members(pool.now_ns, [asker])
     fetch = Fetch(machine._state.voter_set.config_id.cluster, tuple((f"k{it}", 0) for it in range(BATCH_MAX)))
     sent = [it.message for it in machine.on_message(pool.now_ns, "n2", fetch) if isinstance(it, Send)]
-    assert kind in map(type, sent)
-    assert (Packed in map(type, sent)) == (kind is Packed)
+    assert Packed in map(type, sent)
     machine.on_message(pool.now_ns, "n2", Packed(b"junk"))
     assert machine.snapshot().drops["malformed"] == 1
 
 
-def test_a_page_of_keys_is_compressed_for_a_member_that_knows_it(make_pool, monkeypatch):
+def test_a_page_of_keys_is_compressed_unless_it_is_for_a_read(make_pool, monkeypatch):
     monkeypatch.setattr("mpreg_core.toolbox.compression.MESSAGE_BYTES_MIN", 0)
     pool = make_pool(3)
     cost_of(pool, 100)
     machine = pool.nodes["n0"].machine
 
-    def page(wire):
-        asker = structs.replace(member("n2"), speaks=(Speaks("consensus", "quorum", 1, wire),))
-        machine.on_members(pool.now_ns, [asker])
-        request = InventoryRequest(machine._state.voter_set.config_id, 1, 0, 0, 32_768)
+    def page(page_bytes):
+        request = InventoryRequest(machine._state.voter_set.config_id, 1, 0, 0, page_bytes)
         return [it.message for it in machine.on_message(pool.now_ns, "n2", request) if isinstance(it, Send)][-1]
 
-    assert isinstance(page(7), Inventory)
-    assert unpacked(page(8)) == page(7)
+    assert isinstance(page(0), Inventory)
+    assert unpacked(page(32_768)) == page(0)
 
 
 def test_batches_keep_the_order_of_each_members_messages():
     a, b, c, d, e = (Vote(key, 1, Ballot(1, "x", 1), True) for key in "abcde")
     fetch = Fetch(NO_CLUSTER, ())
     sends = [Send((to,), it, "stream") for to, it in (("x", a), ("x", b), ("x", fetch), ("x", c), ("y", d), ("x", e))]
-    assert [it.message for it in batched(sends, {"x", "y"})] == [Batch((a, b)), fetch, c, d, e]
+    assert [it.message for it in batched(sends)] == [Batch((a, b)), fetch, c, d, e]
 
 
 def test_the_largest_batch_fits_a_frame_and_a_larger_value_goes_alone():
@@ -91,7 +73,7 @@ def test_the_largest_batch_fits_a_frame_and_a_larger_value_goes_alone():
         proposal = Proposal(name, "k" * KEY_BYTES_MAX, bytes(size), name, 2**62, 2**62, 2**53, 2**53)
         return [Send(("x",), Commit(NO_CLUSTER, Decision(2**53, proposal, 2**53, voters, ()), 2**53))] * (BATCH_MAX + 1)
 
-    full, rest = batched(commits(BATCHED_BYTES_MAX), {"x"})
+    full, rest = batched(commits(BATCHED_BYTES_MAX))
     assert (len(full.message.messages), type(rest.message)) == (BATCH_MAX, Commit)
     assert len(encode_body(full.message)) < FRAME_BYTES_MAX - 1024
-    assert batched(large := commits(BATCHED_BYTES_MAX + 1), {"x"}) == large
+    assert batched(large := commits(BATCHED_BYTES_MAX + 1)) == large

@@ -227,7 +227,7 @@ def test_no_voter_leaves_a_list_of_its_own_to_the_next_ones(me: Story) -> None:
         ),
     ],
 )
-def test_a_legacy_that_makes_no_sense_does_not_count(me: Story, transfer_page: StateTransferPage) -> None:
+def test_a_state_transfer_that_makes_no_sense_does_not_count(me: Story, transfer_page: StateTransferPage) -> None:
     decide(me, list_of(3, *FIVE)).hear("a", transfer_page).hear("b", transfer_page)
     assert me.solo.drops() == {"stale": 2}
     assert not me.solo.engine.snapshot().ready
@@ -242,7 +242,7 @@ def test_a_promise_in_the_rounds_of_the_next_list_is_kept_and_passed_on(me: Stor
     assert [entry for entry in page.entries if entry.key != VOTERS_KEY] == [entries[0]]
 
 
-def test_a_voter_that_votes_already_needs_no_legacy(me: Story) -> None:
+def test_a_voter_that_votes_already_needs_no_state_transfer(me: Story) -> None:
     vote = Accepted(Ballot(9, "a", 1), x(), 1)
     me.hear(
         "n0", StateTransferPage(me.solo.config_id, 1, 0, 1, False, (TransferEntry("k", 0, vote),))

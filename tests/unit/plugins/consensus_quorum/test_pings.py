@@ -1,7 +1,6 @@
 """Large messages are repeated when a ping shows that they were lost, and not by a timer."""
 
 import pytest
-from msgspec import structs
 from quorum_story import OTHERS, S, Story, member
 
 from mpreg_consensus_quorum.messages import (
@@ -14,7 +13,7 @@ from mpreg_consensus_quorum.messages import (
     Pong,
     Prepare,
 )
-from mpreg_core import DATAGRAM_BYTES_MAX, Proposal, Speaks
+from mpreg_core import DATAGRAM_BYTES_MAX, Proposal
 
 
 def propose(me: Story, size: int = DATAGRAM_BYTES_MAX + 1) -> Story:
@@ -56,11 +55,6 @@ def test_the_pong_of_a_slow_link_counts_although_later_pings_have_left(me: Story
     _, first = late_accept(me).next_sent(Ping)
     me.next_sent(Ping)
     assert receivers(me.hear("b", Pong(first.number)), Accept) == ["b"]
-
-
-def test_a_member_that_knows_no_pings_gets_the_large_value_again(me: Story) -> None:
-    me.do("on_members", [structs.replace(member("d"), speaks=(Speaks("consensus", "quorum", 1, 7),))])
-    assert receivers(late_accept(me).wait(0.7), Accept) == ["b", "c", "d"]
 
 
 def test_a_large_value_of_round_zero_that_was_lost_takes_a_higher_ballot(me: Story) -> None:

@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 from msgspec.msgpack import encode
-from msgspec.structs import replace
-from quorum_story import OTHERS, S, Story, is_about, member, x
+from quorum_story import OTHERS, S, Story, is_about, x
 
 from mpreg_consensus_quorum.messages import (
     NUMBER_MAX,
@@ -26,8 +25,7 @@ from mpreg_consensus_quorum.messages import (
     VoterConfig,
 )
 from mpreg_consensus_quorum.options import QuorumOptions
-from mpreg_consensus_quorum.plugin import SPEC
-from mpreg_core import Proposal, Speaks
+from mpreg_core import Proposal
 
 
 def test_a_proposal_is_decided_in_two_rounds_and_all_are_told(me: Story) -> None:
@@ -226,7 +224,7 @@ def test_whoever_proposed_the_last_decision_asks_for_votes_at_once(me: Story) ->
 def test_the_lowest_ballot_is_used_once_and_then_others_follow(me: Story) -> None:
     me.propose("p").promise("a", "b").vote("a", "b").sent()
     ((_, first),) = me.propose("q").sent(Accept)
-    _, prepare = me.next_sent(Prepare)  # perhaps they are of an older release, and do not know it
+    _, prepare = me.next_sent(Prepare)
     assert (prepare.instance, prepare.ballot.round) == (2, 1)
     assert first.ballot < prepare.ballot
 
@@ -237,14 +235,3 @@ def test_whoever_lost_the_last_decision_promises_first(me: Story) -> None:
     me.hear("a", Commit(me.solo.engine._state.voter_set.config_id.cluster, theirs, 1)).sent()
     ((_, prepare),) = me.propose("q").sent(Prepare, Accept)
     assert (type(prepare), prepare.instance) == (Prepare, 3)
-
-
-def test_voters_of_an_older_version_are_not_asked_with_the_lowest_ballot(me: Story) -> None:
-    older = replace(member("a"), speaks=(Speaks("consensus", "quorum", 1, 1),))
-    me.do("on_members", [older]).propose("p").promise("a", "b").vote("a", "b").sent()
-    ((_, prepare),) = me.propose("q").sent(Prepare, Accept)
-    assert (type(prepare), prepare.ballot.round) == (Prepare, 1)
-    newer = replace(older, speaks=(Speaks("consensus", "quorum", *SPEC.wire),))
-    me.do("on_members", [newer]).promise("a", "b", instance=2).vote("a", "b", instance=2).sent()
-    ((_, accept),) = me.propose("r").sent(Prepare, Accept)
-    assert (type(accept), accept.ballot.round) == (Accept, 0)

@@ -6,7 +6,7 @@ from quorum_story import member
 
 from mpreg_consensus_quorum.messages import BATCH_MAX, BATCHED_BYTES_MAX, Commit
 from mpreg_consensus_quorum.series import HEDGE_NS, HOLD_NS, SERIES_MIN
-from mpreg_core import Speaks, seconds
+from mpreg_core import seconds
 
 HOP_S = 0.0002
 
@@ -125,13 +125,6 @@ def test_a_proposer_that_leaves_sends_its_held_commits(pool):
     pool.step(pool.nodes["n0"], lambda machine: machine.on_leave(pool.now_ns))
     pool.crash("n0")
     assert pool.run(HOP_S, until=lambda: len(pool.committed_at(name)) == 3)
-
-
-def test_a_pool_with_a_member_of_an_older_release_has_no_series(pool):
-    older = structs.replace(member("n2"), speaks=(Speaks("consensus", "quorum", 1, 6),))
-    pool.step(pool.nodes["n0"], lambda machine: machine.on_members(pool.now_ns, [older]))
-    write(pool)
-    assert cost_of(pool, 10) == (60, [10, 10, 10])
 
 
 @pytest.mark.parametrize("status", ["failed", "left"])

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import msgspec
 import pytest
-from raft_lone import LOG, VOTERS, Lone, entry, leader_of, member
+from raft_lone import LOG, VOTERS, Lone, entry, leader_of
 
 from mpreg_consensus_raft import follower
 from mpreg_consensus_raft import machine as module
@@ -23,7 +23,7 @@ from mpreg_consensus_raft.messages import (
     RequestVote,
 )
 from mpreg_consensus_raft.state_machine import Checkpoint, KeyDecision, SnapshotData, encode, records
-from mpreg_core import CatchUp, Decided, Proposal, ReadDone, Speaks
+from mpreg_core import CatchUp, Decided, Proposal, ReadDone
 
 
 def snapshot_of(index: int, term: int, *keys: str) -> bytes:
@@ -71,15 +71,12 @@ def test_a_snapshot_goes_within_a_window_resumes_after_a_loss_and_is_followed_by
 
 
 @pytest.mark.parametrize("snapshot_after", [16, 4_096])
-@pytest.mark.parametrize(("wire", "is_packed"), [(2, False), (3, True)])
-def test_small_keys_are_compressed_for_a_member_that_knows_it(snapshot_after, wire, is_packed) -> None:
+def test_small_keys_are_compressed(snapshot_after) -> None:
     lone, far = leader_of(1, snapshot_after=snapshot_after), Lone()
-    speaker = msgspec.structs.replace(member("n1"), speaks=(Speaks("consensus", "raft", 1, wire),))
-    lone.do(lone.machine.on_members(lone.now_ns, [speaker]))
     write(lone, range(300), 10)
     far.see_bootstrap()
     messages = lone.hear("n1", AppendEntriesResponse(LOG, 2, False, 0, 0, 1))
-    assert any(isinstance(it, Packed) for it in messages) == is_packed
+    assert any(isinstance(it, Packed) for it in messages)
     while messages:
         messages = [it for each in messages for response in far.hear("n1", each) for it in lone.hear("n1", response)]
     assert far.machine.snapshot().keys == 300

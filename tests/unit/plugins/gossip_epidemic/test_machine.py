@@ -10,8 +10,7 @@ from msgspec.structs import asdict
 from mpreg_core import BULK, NORMAL, URGENT, Delivered, Emit, ns
 from mpreg_core.toolbox import Offer
 from mpreg_gossip_epidemic import machine as module
-from mpreg_gossip_epidemic.messages import CARRIED_HOPS_MAX, Branches, Carried, Digest, Ids, Leaves, News, Stamps
-from mpreg_gossip_epidemic.recent import version_id
+from mpreg_gossip_epidemic.messages import CARRIED_HOPS_MAX, Branches, Carried, Digest, Leaves, News
 
 MS = 1_000_000
 
@@ -182,11 +181,9 @@ def test_what_does_not_fit_into_one_message_follows_a_moment_later_the_urgent_fi
 def test_large_items_are_offered(knowing):
     m = knowing("a", "b", compression_enabled=False)
     kept, message = make_item("kept", size=9000), make_item("message", size=9000, kept=False)
-    m.on_members(0, [make_member("b", wire=1)])
-    offers = {send.to: [send.message] for send in m.on_publish(ns(1), kept)}
-    assert offers == {("a",): Offer.of([kept]), ("b",): [Stamps((), (("kept", kept.stamp),))]}
-    offered = Ids((), (version_id("message", message.stamp),))
-    assert [send.message for send in m.on_publish(ns(2), message)] == [*Offer.of([message]), offered]
+    for now_s, large in enumerate((kept, message), 1):
+        (send,) = m.on_publish(ns(now_s), large)
+        assert (sorted(send.to), [send.message]) == (["a", "b"], Offer.of([large]))
     small = make_item("small", size=8 * 1024)
     assert pushed(m.on_publish(ns(9), small)) == [(["small"], 2)]
 

@@ -260,8 +260,9 @@ def test_a_kept_item_that_was_lost_after_it_was_seen_is_taken_again_from_repair_
 
 
 @pytest.mark.slow
-def test_an_older_member_that_misses_much_gets_a_bounded_part_and_asks_again(pool, item):
-    p = pool("random", 2, wire=1)
+def test_an_unknown_member_that_misses_much_gets_a_bounded_part_and_asks_again(pool, item):
+    p = pool("random", 2)
+    p.nodes["n0"].machine._offers.peers.clear()
     p.hold("n0", [item(f"key/{i}", size=4000) for i in range(500)])
     p.run(0.5, p.in_sync)
     parts = 500 / (CHUNK_BYTES_MAX // 4000 + 1)  # a chunk ends with the item that reaches the size

@@ -114,9 +114,9 @@ def test_after_one_comparison_both_hold_the_newest_of_everything(ours, theirs, o
     assert len(compare(one, other)) == 1, "a digest that is equal needs no answer"
 
 
-def test_much_that_an_older_member_misses_comes_in_bounded_parts():
+def test_much_that_an_unknown_member_misses_comes_in_bounded_parts():
     one, other = pair([], [make_item(f"key/{number}", size=4000) for number in range(200)])
-    other.machine.on_members(0, [make_member("one", wire=1)])
+    other.machine.on_members(0, [make_member("one", status="left")])
     parts = 0
     while one.replica.root() != other.replica.root():
         got = given_in(compare(one, other))
@@ -137,14 +137,12 @@ def test_nobody_lists_its_many_keys_to_a_joiner(begins):
     assert listed_in(said) == 2
 
 
-@pytest.mark.parametrize(("wire", "listed"), [(2, 501 + 1), (1, 501 + 500)])
-def test_an_answer_lists_only_the_keys_that_differ_unless_the_member_is_older(wire, listed):
+def test_an_answer_lists_only_the_keys_that_differ():
     common = [make_item(f"key/{number}") for number in range(500)]
     one, other = pair([*common, make_item("new")], common)
-    other.machine.on_members(0, [make_member("one", wire=wire)])
     stamps = Stamps(tuple(range(DIGEST_FANOUT)), {key: it.stamp for key, it in one.replica.items.items()})
     answers = other.hear("one", stamps)
-    assert listed_in([stamps, *answers]) == listed
+    assert listed_in([stamps, *answers]) == 501 + 1
     assert [it.key for answer in answers for it in given_in(one.hear("other", answer))] == ["new"]
 
 
