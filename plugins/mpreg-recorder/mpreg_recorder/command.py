@@ -198,7 +198,7 @@ def _without_replay(recording: "Recording") -> dict[str, Any]:
 
 def _not_replayed(recording: "Recording", file: str, requested: Requested) -> dict[str, Any]:
     """Return the contents of a recording that this release cannot replay, and name the release that can."""
-    from mpreg_recorder.compat import contents_of
+    from mpreg_recorder.contents import contents_of
     from mpreg_recorder.recording import BadRecordingError
 
     ran, hint = f"the node ran release {recording.head.exact_release}", recording.head.install_hint
@@ -381,7 +381,7 @@ def _lines(recording: "Recording", lines: "list[Line]") -> list[dict[str, str]]:
 
 
 def _write(found: list[dict[str, Any]], moments: list[dict[str, Any]], *, as_json: bool) -> None:
-    from mpreg_recorder import compat, timeline
+    from mpreg_recorder import contents, timeline
 
     answer = found[0] if len(found) == 1 else timeline.together(found, moments)
     if as_json:
@@ -393,7 +393,7 @@ def _write(found: list[dict[str, Any]], moments: list[dict[str, Any]], *, as_jso
         same = "the replay matches the recording" if each["same"] else f"the replay diverges at {each['differs']}"
         if each["same"] is None:
             same = f"not replayed, which needs mpreg {each['replay_with']}"
-            for text in compat.lines_of(each["node"], each["contents"]):
+            for text in contents.lines_of(each["node"], each["contents"]):
                 _print(text)
         _print(f"{each['node']}, {each['begun'][:23]} to {each['ended'][11:23]} UTC: {same}")
 

@@ -24,9 +24,6 @@ from mpreg_recorder.release import build_digest, installed_commit
 FORMAT = 1
 """The version of the format. A reader refuses a higher one."""
 
-FIRST_COMMIT = "2c48a603"
-"""The only release that wrote recordings without `Head.build`. It calls itself 0.1.0."""
-
 PART_BYTES = 512 * 1024
 HEAD_BYTES_MAX = 1024 * 1024
 LINE_BYTES_MAX = 64 * 1024 * 1024
@@ -49,7 +46,7 @@ class Head(Struct, frozen=True, kw_only=True):
     `code` has a checksum of each module of mpreg that the node had loaded. `build` tells two builds of one `release`
     apart (`release.build_digest`). `commit` is known if mpreg was installed from a git URL.
 
-    `begun_ms`, `ended_ms` and `warning` are the `Span`, by the wall clock. Releases up to 0.3.0 did not write them.
+    `begun_ms`, `ended_ms` and `warning` are the `Span`, by the wall clock.
     """
 
     mpreg: str = "recording"
@@ -69,14 +66,13 @@ class Head(Struct, frozen=True, kw_only=True):
     @property
     def is_replayable(self) -> bool:
         """False for a recording of another minor release: its snapshot has other modules, classes and fields."""
-        return bool(self.build) and self.release.split(".")[:2] == __version__.split(".")[:2]
+        return self.release.split(".")[:2] == __version__.split(".")[:2]
 
     @property
     def exact_release(self) -> str:
         """The release that wrote the recording, with its commit and build as far as they are known."""
-        commit = self.commit if self.build else FIRST_COMMIT
-        details = [f"{name} {value}" for name, value in (("commit", commit), ("build", self.build)) if value]
-        return f"{self.release} ({', '.join(details)})"
+        details = [f"{name} {value}" for name, value in (("commit", self.commit), ("build", self.build)) if value]
+        return f"{self.release} ({', '.join(details)})" if details else self.release
 
     @property
     def install_hint(self) -> str:

@@ -1,7 +1,7 @@
-"""A recording names its release, and one of release 2c48a603 still opens.
+"""A recording names its release, and one of another release is shown without a replay.
 
-That release wrote the file in `2c48a603.rec.gz`, and replays it with the same decisions. The node `hub` sent three
-requests to the node `region`, and wrote one key.
+In `other_release.rec.gz`, the node `hub` sent three requests to the node `region`, and wrote one key. Its head has only
+the required fields.
 """
 
 import gzip
@@ -19,13 +19,13 @@ from mpreg_recorder import release
 from mpreg_recorder.incident import first_event
 from mpreg_recorder.recording import BadRecordingError, head_of, read
 
-HINT = "install the release of the node, and replay it with mpreg 0.1.0 (commit 2c48a603) on Python 3.11"
+HINT = "install the release of the node, and replay it with mpreg 0.1.0 on Python 3.11"
 
 
 @pytest.fixture
 def old(tmp_path_factory):
-    file = tmp_path_factory.mktemp("old") / "2c48a603.rec"
-    file.write_bytes(gzip.decompress(Path(__file__).with_name("2c48a603.rec.gz").read_bytes()))
+    file = tmp_path_factory.mktemp("old") / "other_release.rec"
+    file.write_bytes(gzip.decompress(Path(__file__).with_name("other_release.rec.gz").read_bytes()))
     return file
 
 
@@ -42,7 +42,7 @@ def test_an_old_recording_shows_its_contents_and_names_the_release_that_replays_
     found = json.loads(ended.stdout)
     assert (ended.returncode, ended.stderr.endswith(f"{HINT}\n")) == (1, True)
     assert (found["node"], found["same"], found["events"]) == ("hub", None, [])
-    assert found["replay_with"] == "0.1.0 (commit 2c48a603)"
+    assert found["replay_with"] == "0.1.0"
     assert (found["contents"]["calls"]["requests/ask"], found["contents"]["calls"]["replication/put"]) == (3, 1)
     (sender,) = found["contents"]["senders"]
     assert (sender["node"], found["begun"] <= sender["first"] < sender["last"]) == ("region", True)
@@ -55,7 +55,7 @@ def test_nothing_that_needs_a_replay_is_written_for_an_old_recording(old, tmp_pa
     assert (ended.returncode, [*tmp_path.iterdir()]) == (1, [])
     assert "these options are ignored: --until, --redact, --report, --to-test" in ended.stderr
     assert "  3  requests/ask\n" in ended.stdout
-    assert ended.stdout.endswith("not replayed, which needs mpreg 0.1.0 (commit 2c48a603)\n")
+    assert ended.stdout.endswith("not replayed, which needs mpreg 0.1.0\n")
 
 
 @pytest.mark.slow
@@ -95,11 +95,11 @@ async def test_a_recording_of_another_minor_release_is_shown_and_not_run(node, t
     async with node("g", "global", "world") as g:
         head, *rest = [line async for line in g.feature("recorder").recording()]
     other = tmp_path / "other.rec"
-    other.write_text("\n".join((json.dumps(json.loads(head) | {"release": "0.4.0", "build": "ab12"}), *rest, "")))
+    other.write_text("\n".join((json.dumps(json.loads(head) | {"release": "0.5.0", "build": "ab12"}), *rest, "")))
     ended = replay(other)
     assert (ended.returncode, json.loads(ended.stdout)["same"], ended.stderr.count("\n")) == (1, None, 1)
-    assert "the node ran release 0.4.0 (build ab12)" in ended.stderr
-    assert "replay it with mpreg 0.4.0 (build ab12)" in ended.stderr
+    assert "the node ran release 0.5.0 (build ab12)" in ended.stderr
+    assert "replay it with mpreg 0.5.0 (build ab12)" in ended.stderr
 
 
 @pytest.mark.slow

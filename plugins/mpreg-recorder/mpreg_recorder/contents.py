@@ -1,4 +1,4 @@
-"""Support for recordings of other releases, which this one cannot replay: a summary from their inputs alone.
+"""Summary of a recording from its inputs alone. It is all that this release can show of another release's recording.
 
 The snapshot is never unpickled here. Events are outputs of the node, so only a replay has them.
 """
