@@ -1,6 +1,5 @@
 """The writes of Consul's agent API. This node owns their registrations, so its registry runs the checks."""
 
-import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -10,9 +9,10 @@ from msgspec import structs
 
 from mpreg_consul import checks, registration
 from mpreg_consul.access import authorize, require
-from mpreg_consul.checks import LEGACY, NODE_MAINTENANCE, SERVICE_MAINTENANCE, STATUS_OF
+from mpreg_consul.checks import NODE_MAINTENANCE, SERVICE_MAINTENANCE, STATUS_OF
+from mpreg_consul.format_3 import Adoption
 from mpreg_consul.inputs import CheckDefinition, CheckStatus, ServiceDefinition
-from mpreg_consul.registration import AGENT, ID, NODE, NodeRecord, as_instance, at_node, instance_id, node_of
+from mpreg_consul.registration import ID, NODE, NodeRecord, as_instance, at_node, instance_id, node_of
 from mpreg_core import (
     MAINTENANCE,
     NODE_SERVICE,
@@ -25,8 +25,6 @@ from mpreg_core import (
     NotFoundError,
 )
 from mpreg_node import Access, CatalogCache, Listener
-
-_log = logging.getLogger(__name__)
 
 RECONCILE_S = 1.0
 VISIBLE_S = 1.0
@@ -55,7 +53,7 @@ class Agent:
         self._host = node.status().node.routing.rpartition(":")[0].strip("[]")
         self._locks = [anyio.Lock(fast_acquire=True) for _ in range(LOCKS)]  # striped by registration id
         self._holders = self._all_holders()  # check id -> registration id; it may have removed checks, too
-        self._adopted: dict[str, bool] = {}  # registration id -> whether that has succeeded
+        self._adoption = Adoption(node, self._catalog, checks.single_check, self._lock, self._store)
         self._has_reconciled = False
 
     def instances(self) -> list[Instance]:
@@ -229,22 +227,13 @@ class Agent:
             await self._reconcile()
 
     async def _reconcile(self) -> bool:
-        """Adopt what b37f0c74 stored, and update each copy of this node's description. Return False to be retried."""
-        catalog, described, is_done = self._catalog, self._described(), True
+        """Adopt services of format 3, and update each copy of this node's description. Return False to be retried."""
+        catalog, described = self._catalog, self._described()
         has_catalog = not catalog.is_stale and self._node.ready()
         if has_catalog and not self._has_reconciled:  # the cache may be from before this node had a hub
             with anyio.move_on_after(VISIBLE_S):
                 await catalog.sweep()
-        everywhere = (it for service in catalog.services.values() for it in service.instances)
-        unowned = [it for it in everywhere if it.tags.get(AGENT) == catalog.node_id and NODE not in it.tags]
-        for instance in unowned:
-            try:
-                await self._adopt(instance)
-            except MpregError as error:
-                if instance.id not in self._adopted:
-                    about = {"event": "AdoptionFailed", "cluster": instance.id, "error": str(error)}
-                    _log.warning("a service of an earlier release was not adopted; retrying", extra=about)
-                self._adopted[instance.id] = is_done = False
+        is_done = await self._adoption.adopt_all()
         self._has_reconciled |= has_catalog
         self._holders = self._all_holders()
         outdated = [it.id for it in catalog.owned.values() if NODE in it.tags and node_of(it.tags) != described]
@@ -254,25 +243,6 @@ class Agent:
             except MpregError:
                 is_done = False
         return is_done and has_catalog
-
-    async def _adopt(self, instance: Instance) -> None:
-        async with self._lock(instance.id):
-            if self._adopted.get(instance.id) or instance.id in self._catalog.owned:
-                return
-            stored = await self._node.heartbeat(instance.id)  # the catalog lacks the interval, and may be outdated
-            check = structs.replace(
-                checks.single_check(instance),
-                interval=stored.check_interval,
-                timeout=min(stored.check_interval, checks.TIMEOUT_S),
-                status=stored.reported or stored.status,
-                output=stored.check_error,
-            )
-            tags = {name: it for name, it in stored.tags.items() if not name.startswith(LEGACY)}
-            record = structs.replace(registration.as_record(instance), tags=tags)
-            await self._store(record, (check,) if checks.has_single_check(instance) else ())
-            self._adopted[instance.id] = True
-            for maintenance in (it for it in stored.checks if it.id == MAINTENANCE):
-                await self._node.maintenance(instance.id, maintenance.notes)
 
 
 def _checks_of(record: Cluster | None) -> dict[str, HealthCheck]:

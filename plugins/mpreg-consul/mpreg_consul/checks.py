@@ -5,18 +5,23 @@ from collections.abc import Mapping
 
 from msgspec import structs
 
-from mpreg_consul.inputs import CheckDefinition, CheckStatus, ServiceDefinition, seconds
-from mpreg_consul.registration import PREFIX, number, service_id
+from mpreg_consul import format_3
+from mpreg_consul.inputs import (
+    INTERVAL_S_MIN,
+    TIMEOUT_S,
+    CheckDefinition,
+    CheckStatus,
+    ServiceDefinition,
+    deregister_after,
+    seconds,
+)
+from mpreg_consul.registration import service_id
 from mpreg_core import HealthCheck, Instance, InvalidInputError
 from mpreg_core.api.clusters import CLUSTER_STATUSES, MAINTENANCE, NODE_FAILED, NODE_SERVICE, ClusterStatus
 
-INTERVAL_S_MIN, TIMEOUT_S, DEREGISTER_S_MIN = 1.0, 10.0, 60.0
 NODE_MAINTENANCE, SERVICE_MAINTENANCE = "_node_maintenance", "_service_maintenance:"
 
 STATUS_OF: Mapping[CheckStatus, ClusterStatus] = {"passing": "healthy", "warning": "degraded", "critical": "unhealthy"}
-
-LEGACY = f"{PREFIX}check."
-"""Prefix of the tags in which the release b37f0c74 stored the one check of a service."""
 
 
 def checks_of_service(service: ServiceDefinition) -> list[HealthCheck]:
@@ -46,7 +51,7 @@ def health_check(check: CheckDefinition, default_id: str) -> HealthCheck:
         name=check.name,
         notes=check.notes,
         ttl=ttl_s or None,
-        deregister_after=_deregister_after(deregister_s) if check.service_id else None,
+        deregister_after=deregister_after(deregister_s) if check.service_id else None,
         status=STATUS_OF[check.status or "critical"],
     )
     if ttl_s:
@@ -86,10 +91,6 @@ def _addresses(check: CheckDefinition) -> list[str]:
     return [unusual_host.sub(lambda it: it[1] + (it[2] or "localhost"), url) for url in urls]
 
 
-def _deregister_after(given_s: float) -> float | None:
-    return max(given_s, DEREGISTER_S_MIN) if given_s else None
-
-
 def _default_name(service: str) -> str:
     return f"Service '{service}' check"
 
@@ -119,31 +120,24 @@ def service_checks(instance: Instance) -> list[HealthCheck]:
     if instance.service == NODE_SERVICE:
         return []
     found = [_in_maintenance(instance, it) if it.id == MAINTENANCE else it for it in instance.checks if not it.of_node]
-    if has_single_check(instance) or not (instance.is_available or _is_explained(instance)):
+    has_single_check = instance.check or format_3.has_ttl_check(instance.tags)
+    if has_single_check or not (instance.is_available or _is_explained(instance)):
         single = single_check(instance)
         is_taken = any(it.id == single.id for it in found)
         found.append(structs.replace(single, id=f"mpreg:{service_id(instance)}") if is_taken else single)
     return found
 
 
-def has_single_check(instance: Instance) -> bool:
-    """True if an instance has a check outside of `checks`: mpreg's own `check`, or one that b37f0c74 stored."""
-    return bool(instance.check) or f"{LEGACY}ttl" in instance.tags
-
-
 def single_check(instance: Instance) -> HealthCheck:
     """Return the status of a whole instance as one check. The catalog does not have its interval."""
-    tags = instance.tags
-    return HealthCheck(
-        id=tags.get(f"{LEGACY}id") or f"service:{service_id(instance)}",
-        name=tags.get(f"{LEGACY}name") or _default_name(instance.service),
-        notes=tags.get(f"{LEGACY}notes", ""),
+    check = HealthCheck(
+        id=f"service:{service_id(instance)}",
+        name=_default_name(instance.service),
         address=instance.check,
-        ttl=number(tags, f"{LEGACY}ttl") or None,
-        deregister_after=_deregister_after(number(tags, f"{LEGACY}deregister")),
         status=_status(instance),
         output=instance.output or instance.breaker_reason,
     )
+    return format_3.with_stored_fields(check, instance.tags)
 
 
 def type_of(check: HealthCheck) -> str:

@@ -16,6 +16,9 @@ from msgspec import Meta, Struct, structs
 from mpreg_admin_http import check_encoding
 from mpreg_core import InvalidInputError, MpregError
 
+INTERVAL_S_MIN, TIMEOUT_S, DEREGISTER_S_MIN = 1.0, 10.0, 60.0
+"""Consul's minimums and default for a check."""
+
 CheckStatus = Literal["passing", "warning", "critical"]
 
 PARAMETERS_MAX = 64
@@ -271,3 +274,8 @@ def _is_zero(key: str, value: Any) -> bool:
     if not isinstance(value, dict):
         return not value
     return _plain(key) != "sidecarservice" and all(_is_zero(*item) for item in value.items())
+
+
+def deregister_after(given_s: float) -> float | None:
+    """Return the time after which a critical service is deregistered, or None if it stays."""
+    return max(given_s, DEREGISTER_S_MIN) if given_s else None

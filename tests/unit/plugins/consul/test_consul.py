@@ -11,7 +11,7 @@ from msgspec import structs
 from real_nodes import until
 from seeds import seeds
 
-from mpreg_consul import checks, results
+from mpreg_consul import inputs, results
 from mpreg_consul.views import Views
 from mpreg_core import Cluster
 from mpreg_node import ConfigProblems
@@ -116,7 +116,7 @@ async def test_a_node_below_a_hub_reads_its_own_writes(serving, node):
 @pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_ttl_check_expires_stays_registered_and_is_reaped(serving, monkeypatch):
-    monkeypatch.setattr(checks, "DEREGISTER_S_MIN", 0.05)
+    monkeypatch.setattr(inputs, "DEREGISTER_S_MIN", 0.05)
     async with serving() as it:
         await it.put("agent/service/register", WEB)
         await it.put("agent/check/register", {"Name": "beat", "ServiceID": "web:1", "TTL": "1h"})
