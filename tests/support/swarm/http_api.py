@@ -16,7 +16,7 @@ from unittest.mock import patch
 
 import anyio
 
-from mpreg_admin_http import service
+from mpreg_admin_http import listener, service
 from mpreg_node import Node
 from swarm import system
 from swarm.federation import Federation, NodeHost, plugins, token_of
@@ -29,7 +29,7 @@ API_PORT, METRICS_PORT = 8080, 9090
 class ServingHost(NodeHost):
     async def _live(self) -> None:
         self.config = self.federation.config_of(self)
-        self.embedded = Node(self.config, plugins=plugins(block=("consul",)), services=True)
+        self.embedded = Node(self.config, plugins=plugins(), services=True)
         async with self.embedded as node:
             await self._serve(node)
 
@@ -56,8 +56,8 @@ class Datetime(datetime):
         return cls.fromtimestamp(time.time(), zone)
 
 
-async def _keep_app(app: Any, listener: Any, *_: object, task_status: Any) -> None:
-    Process.current.machine.bound["app", listener.getsockname()[1]] = app
+async def _keep_app(app: Any, socket: Any, *_: object, task_status: Any) -> None:
+    Process.current.machine.bound["app", socket.getsockname()[1]] = app
     task_status.started()
 
 
@@ -82,19 +82,27 @@ async def _get(app: Any, target: str, server: tuple[str, int]) -> bytes | None:
 
 
 @contextmanager
-def served(layout: str, folder: Path, settings: dict[str, Any], roles: bool = False) -> Iterator[Served]:
-    """A federation whose hubs have started and met."""
-    plan = replace(calm(0, "quorum", layout, settings), workloads=("teams",) * roles)
-    federation, metrics = Served(plan, folder), service.NodeMetrics
+def serving[FederationT: Served](federation: FederationT) -> Iterator[FederationT]:
+    """Within this, the hosts of a federation can run."""
+    metrics = service.NodeMetrics
     with (
         system.replaced(federation.internet, {}, lambda record: None),
         patch.multiple(service, serve=_keep_app, NodeMetrics=partial(metrics, wall=time.time)),
+        patch.object(listener, "serve", _keep_app),
         patch("mpreg_node.builtin.backup.folder.datetime", Datetime),
     ):
         try:
-            for hub in federation.hubs:
-                hub.start()
-            federation.world.run(15)
             yield federation
         finally:
             federation.kill()
+
+
+@contextmanager
+def served(layout: str, folder: Path, settings: dict[str, Any], roles: bool = False) -> Iterator[Served]:
+    """A federation whose hubs have started and met."""
+    plan = replace(calm(0, "quorum", layout, settings), workloads=("teams",) * roles)
+    with serving(Served(plan, folder)) as federation:
+        for hub in federation.hubs:
+            hub.start()
+        federation.world.run(15)
+        yield federation
