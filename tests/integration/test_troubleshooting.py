@@ -20,6 +20,10 @@ TLS = (
 DOCTOR = f"sh -c 'mpreg doctor --api http://127.0.0.2:8080 --token $(mpreg token issue --role viewer {SECRET})'"
 ALIEN = TLS.replace("=own.", "=other/alien.").replace("=ca.", "=other/ca.")
 CLIENT = "import anyio; from mpreg_client import Client; anyio.run(Client('127.0.0.1:8080').__aenter__)"
+JUNK = (
+    "import pathlib; from mpreg_node.storage.wal import WriteAheadLog as W; "
+    "w = W(pathlib.Path('data/junk/state')); w.open(); w.append([b'junk']); print('written')"
+)
 FAILING = (
     "import concurrent.futures as f, mpreg_client.sync as s; c = s.Client('127.0.0.1:8084').__enter__(); "
     "print(len(f.wait([f.ThreadPoolExecutor().submit(c.request, 'worse', 1) for _ in range(25)]).done)); "
@@ -47,6 +51,14 @@ PROVOKED_BY = {
     "the journal has lost": [
         "sh -c 'mkdir -p data/cut && touch data/cut/state.synced && echo emptied' # emptied",
         f"{NODE} cut --hub-tier global --set node.data_dir=data",
+    ],
+    "cannot decode this record": [
+        f'python -c "{JUNK}" # written',
+        f"{NODE} junk --hub-tier global --set node.data_dir=data",
+    ],
+    "expected a data directory of format": [
+        "sh -c 'mkdir -p data/later && echo 99 > data/later/format && echo marked' # marked",
+        f"{NODE} later --hub-tier global --set node.data_dir=data",
     ],
     "unknown key": [f"{NODE} a --set node.hub_teir=local"],
     "unknown ... strategy": [f"{NODE} a --set gossip.strategy=hybird"],

@@ -148,7 +148,7 @@ _decoder: msgspec.msgpack.Decoder[Record] = msgspec.msgpack.Decoder(Record)
 
 
 def position_of(records: Iterable[Record]) -> int:
-    """Return the token of the last record, or 0 if an earlier release wrote them all.
+    """Return the token of the last record, or 0 if none has one, as in data directories of early formats.
 
     A record without a token has the one after its predecessor's.
     """
@@ -159,15 +159,15 @@ def position_of(records: Iterable[Record]) -> int:
 
 
 def decode_all(records: Iterable[bytes]) -> list[Record]:
-    """The journal's records. Raises `StorageError` for one that this version did not write."""
+    """The journal's records. Raises `StorageError` for one that cannot be decoded."""
     found = []
     for number, record in enumerate(records):
         try:
             found.append(_decoder.decode(record))
         except DECODE_ERRORS as error:
             raise StorageError(
-                f"this record was not written by this version of the quorum engine ({error}): restore the "
-                "right journal, or move this one away and join as a new node",
+                f"the quorum engine cannot decode this record: {error}; start the engine and the release that wrote "
+                "it, restore the journal from a copy, or move the data directory away and join as a new node",
                 where=f"record {number}",
             ) from error
     return found

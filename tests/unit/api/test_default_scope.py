@@ -2,26 +2,11 @@
 
 import anyio
 import pytest
-from msgspec import msgpack
 from real_nodes import port_of
 
 from mpreg_client import Client, sync
-from mpreg_node.kernel.bindings import PersistentState, decode_remembered
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.mark.parametrize(
-    ("record", "scope"),
-    [
-        ([3, []], "pool"),
-        ([3, [], {}, [], True], "federation"),
-        (PersistentState(3), None),
-        (PersistentState(3, data_scope="pool"), "pool"),
-    ],
-)
-def test_the_journal_of_an_earlier_release_implies_its_default(record, scope):
-    assert decode_remembered([msgpack.encode(record)]).data_scope == scope
 
 
 async def use_keys(program, name):

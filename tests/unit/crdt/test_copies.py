@@ -170,9 +170,9 @@ def test_what_says_how_a_pool_is_at_present_is_in_no_copy_and_stays_when_it_is_r
     store.decide(full(key), Decision(5, "p", b'"old"'), wall_ms=WALL_MS)
     assert list(Copies(store).parts("global")) == copy
     assert list(Copies(store).digests("global")) == before
-    of_an_earlier_version = [*copy, [("federation", f"/{key}", store.payload(full(key)))]]
+    with_present_keys = [*copy, [("federation", f"/{key}", store.payload(full(key)))]]
     store.decide(full(key), Decision(6, "p", b'"now"'), wall_ms=WALL_MS)
-    restore(store, of_an_earlier_version)
+    restore(store, with_present_keys)
     assert content(store) == {"k": 1, key: "now"}
     store.decide(full(key), Decision(7, "p", b'"later"'), store.epoch(full(key)), wall_ms=WALL_MS)
     assert content(store) == {"k": 1, key: "later"}

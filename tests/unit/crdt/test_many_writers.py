@@ -71,7 +71,7 @@ def days():
 
 
 class OldCounter:
-    """A replica of release 0.2. It reads the named entries, and drops all other fields."""
+    """The writer of a counter in format 3. It reads the named entries, and drops all other fields."""
 
     def __init__(self, days, name):
         self.name, self.totals = f"{name}~{days.now_ms:x}", {}
@@ -180,7 +180,7 @@ def test_a_writer_goes_on_with_its_entry_after_that_was_packed(days):
     assert days.value == added + 2000
 
 
-def test_a_counter_that_an_older_release_filled_takes_additions_again(days):
+def test_a_counter_that_is_full_of_entries_of_format_3_takes_additions_again(days):
     old = OldCounter(days, "old")
     while len(old.payload(KEY)) < limits.ITEM_BYTES_MAX - 30:
         old.totals[f"pod-{len(old.totals)}~{days.now_ms:x}"] = [1, 0]
@@ -189,7 +189,7 @@ def test_a_counter_that_an_older_release_filled_takes_additions_again(days):
 
 
 @pytest.mark.slow
-def test_a_process_of_an_older_release_adds_at_any_time_and_reads_all_that_it_was_told(days):
+def test_an_entry_of_format_3_counts_whenever_its_last_additions_arrive(days):
     old, added = OldCounter(days, "old").add(), 1
     for _ in range(45):
         added += days.churn(1, a_day=3)
@@ -202,7 +202,7 @@ def test_a_process_of_an_older_release_adds_at_any_time_and_reads_all_that_it_wa
 
 
 @pytest.mark.slow
-def test_while_older_releases_start_a_new_replica_of_one_reads_all(days):
+def test_a_counter_with_recent_entries_of_format_3_keeps_its_bytes(days):
     added = 0
     for day in range(10):
         days.send(OldCounter(days, f"old-{day}").add(), days.hub)
@@ -285,6 +285,6 @@ def test_the_removal_of_an_old_element_reaches_a_replica_that_is_away_for_a_day(
 
 
 @pytest.mark.parametrize(("policy", "value", "fields"), [(*it, 4 if "max" in it[0] else 3) for it in CAUSAL])
-def test_a_key_with_few_writers_is_encoded_as_in_older_releases(days, policy, value, fields):
+def test_a_key_with_few_writers_has_the_short_encoding(days, policy, value, fields):
     days.churn(KEPT, value, policy, a_day=1, is_informed=True)
     assert len(msgspec.msgpack.decode(days.hub.payload(KEY))[1]) == fields

@@ -435,7 +435,7 @@ async def test_a_check_finds_what_would_be_refused_and_leaves_nothing(tmp_path):
     running.load()
     JournalWriter(tmp_path / "n").check()  # the configuration of a node that runs is valid
     await running.close()
-    assert [path.name for path in (tmp_path / "n").iterdir()] == ["lock"]
+    assert sorted(path.name for path in (tmp_path / "n").iterdir()) == ["format", "lock"]
     with pytest.raises(StorageError, match=r"^/proc/nope: cannot use the data directory: "):
         JournalWriter(Path("/proc/nope")).check()
 

@@ -222,7 +222,7 @@ def test_what_was_read_is_on_the_disk_before_anybody_builds_on_it(tmp_path):
     assert newest(tmp_path).stat().st_ino in power.bytes
 
 
-def test_the_files_of_older_versions_are_read_and_go_on(tmp_path):
+def test_a_segment_without_sync_marks_is_read_and_goes_on(tmp_path):
     (tmp_path / "00000002.base.log").write_bytes(bytes.fromhex("040000008e0684eb62617365"))
     segments = WriteAheadLog(tmp_path)
     assert segments.open() == [b"base"]

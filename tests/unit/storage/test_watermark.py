@@ -100,7 +100,7 @@ def test_a_watermark_that_a_power_cut_left_behind_and_a_torn_write_are_no_loss(d
 
 
 @pytest.mark.slow
-def test_a_directory_of_an_earlier_release_gets_its_watermarks_at_the_first_start(data):
+def test_a_log_without_a_watermark_gets_one_when_it_is_opened(data):
     (data / "j.synced").unlink()
     assert loaded(data) == (RECORDS, None)
     (data / LAST).unlink()

@@ -91,7 +91,7 @@ class Copies:
             if full.pool != pool:
                 message = f"the backup has keys of pool {full.pool}, expected keys of {pool}"
                 raise InvalidInputError(message, where=full.key)
-            if full.key in PRESENT:  # copies of earlier versions have them
+            if full.key in PRESENT:  # some backups of format 1 have them
                 continue
             change = store.merge(full, moved(payload, epoch), wall_ms=wall_ms)
             if decode(store.payload(full)).epoch >= epoch:

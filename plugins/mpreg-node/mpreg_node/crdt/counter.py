@@ -11,7 +11,7 @@ Each process that adds has its own entry, so a counter must compact them. An ent
 No replica judges age by its own clock. The date is that on which the newest `writers_kept()` entries had opened. So one
 wrong clock folds nothing, and neither does a replica that returns with an old state.
 
-Releases up to 0.2 keep one entry open for the life of a process. Those entries are packed, but never folded.
+Data of the formats 1 to 3 has entries without an end of their period. Those entries are packed, but never folded.
 """
 
 import re
@@ -131,7 +131,7 @@ class PNCounter(State, frozen=True, array_like=True, tag=4):
         if is_full:
             due = {name for _, name in periods[kept:]}
         elif any(period.end == NEVER and period.start + LATE_DAYS > today for period, _ in periods):
-            return self  # nodes of an older release may run, and they read only named entries
+            return self  # a recent entry of the formats 1 to 3: every replica must give it the same bytes
         else:
             due = {name for period, name in periods[kept:] if period.end < today or period.end == NEVER}
         named = {name: sums for name, sums in self.totals.items() if name not in due}

@@ -74,7 +74,7 @@ class Version(Struct, frozen=True, array_like=True):
 
 
 _FIELDS_BEFORE_COMPACTION: dict[type, int] = {PNCounter: 1, MVRegister: 2, ORSet: 2, CustomMergeRegister: 3}
-"""The later fields are left out while they are empty. Replicas of older releases then have the same bytes."""
+"""The later fields are left out while they are empty. A stored value then keeps its bytes, and so its version."""
 
 _EMPTY = [structs.astuple(kind())[count:] for kind, count in _FIELDS_BEFORE_COMPACTION.items()]
 

@@ -49,6 +49,7 @@ from mpreg_node.features.topology.vivaldi import RoundTrips
 from mpreg_node.kernel.actions import Action
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
 from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.journal import UnreadableRecordError
 from mpreg_node.kernel.kernel import Kernel
 from mpreg_node.kernel.migration import StrategyMigration
 from mpreg_node.kernel.state import NodeState
@@ -141,16 +142,20 @@ class NodeCore(Kernel):
                 self.state.core_errors.add(f"creating the feature {spec.name}", error)
 
     def _start_features(self) -> None:
-        """Start all features. A built-in one that raises stops the node; a plugin's is left out."""
+        """Start all features. A built-in one that raises stops the node.
+
+        A plugin's is left out, unless it cannot read its journal: the node must not run without those records.
+        """
         super()._start_features()
         for name, feature in list(self.plugin_features.items()):
-            if self.state.core_errors.attempt(f"the start of the feature {name}", self._start_plugin_feature, feature):
-                continue
-            del self.plugin_features[name]
-
-    def _start_plugin_feature(self, feature: Feature) -> None:
-        feature.start()
-        self.add(feature)
+            try:
+                feature.start()
+                self.add(feature)
+            except UnreadableRecordError:
+                raise
+            except Exception as error:
+                self.state.core_errors.add(f"the start of the feature {name}", error)
+                del self.plugin_features[name]
 
     def on_handled(
         self,

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from msgspec import Raw, Struct, msgpack, structs
+from msgspec import Struct, msgpack
 
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.api.state import Scope
@@ -14,11 +14,11 @@ from mpreg_core.contracts.members import Address, Member
 from mpreg_core.contracts.merge import MergeFunction
 from mpreg_core.contracts.outside import CompanionContext, Outside
 from mpreg_core.errors import MpregError, PluginLoadError, in_words, place_of
-from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import Family, NodeId, PoolId, PoolTier, Region, Tier
 from mpreg_core.limits import PROPOSALS_MAX
 from mpreg_core.units import NS_PER_S
 from mpreg_node.access.authorization import BUILT_IN, Authorization
+from mpreg_node.kernel.journal import decode_last
 from mpreg_node.wire.hub_summary import HubSummary
 
 
@@ -142,7 +142,7 @@ class PersistentState(Struct, frozen=True, array_like=True):
     - `keys`: pool -> the keys that authenticate its datagrams.
     - `failed`: the members that failed in its pools. Without them, a pool that restarts would miss nobody.
     - `has_peers`: a pool had another member that had not left.
-    - `data_scope`: the default scope of the earlier release that wrote this journal, or None.
+    - `data_scope`: the default scope of a data directory that began in format 1 or 2, or None (`storage/formats.py`).
     - `hub_scope`: the default scope that the node's hub named last, or None.
     - `voters`: pool -> its other voters. One that dies together with this node is never seen to fail.
     - `rosters`: pool -> the hubs that it expects (`roster.py`).
@@ -160,22 +160,12 @@ class PersistentState(Struct, frozen=True, array_like=True):
 
 
 _remembered = msgpack.Decoder(PersistentState)
-_fields = msgpack.Decoder(list[Raw])
-
-_SCOPE_OF_RELEASE: dict[int, Scope] = {2: "pool", 5: "federation"}
-"""Number of fields in the `PersistentState` of a release without `data_scope` -> the default scope of that release."""
 
 
 def decode_remembered(records: Sequence[bytes]) -> PersistentState:
-    """Decode the last record of the node's own journal. A damaged record is ignored: the pool knows the rest."""
-    if not records:
-        return PersistentState()
-    try:
-        remembered = _remembered.decode(records[-1])
-    except DECODE_ERRORS:
-        return PersistentState()
-    implied = _SCOPE_OF_RELEASE.get(len(_fields.decode(records[-1])))
-    return structs.replace(remembered, data_scope=implied) if implied else remembered
+    """Decode the node's own journal. Raises `UnreadableRecordError`."""
+    without_it = "the node then forgets its peers, the keys of its datagrams and an inherited default scope"
+    return decode_last(NODE_JOURNAL, records, _remembered, without_it) or PersistentState()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

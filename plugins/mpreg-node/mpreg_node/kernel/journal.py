@@ -1,13 +1,45 @@
-"""The pure side of a journal: record numbers, and the callbacks that wait for durability."""
+"""The pure side of a journal: record numbers, the callbacks that wait for durability, and unreadable records."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
+from msgspec import msgpack
+
+from mpreg_core.errors import StorageError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.actions import WriteRecord
 
 SLOW_NS = NS_PER_S
 """Latency above which a write is slow. etcd warns of a slow sync at the same threshold."""
+
+
+class UnreadableRecordError(StorageError):
+    """A record is intact on the disk, but its owner cannot decode it. The node must not start without it.
+
+    `record` names the record within `journal`, if the owner has said that.
+    """
+
+    def __init__(self, message: str, journal: str, record: str) -> None:
+        super().__init__(message, where=f"{journal}, {record}" if record else journal)
+        self.journal = journal
+
+
+def unreadable(journal: str, number: int, why: object, without_it: str) -> UnreadableRecordError:
+    """Return the error for a record. `without_it` tells an operator what is lost if the journal is moved away."""
+    message = (
+        f"cannot decode this record: {why}; start the release that wrote it, restore the journal from a copy, or move "
+        f"the folder and its .synced file away: {without_it}"
+    )
+    return UnreadableRecordError(message, journal, f"record {number}")
+
+
+def decode_last[T](journal: str, records: Sequence[bytes], decoder: msgpack.Decoder[T], without_it: str) -> T | None:
+    """Decode the last record of a journal, if it has any. Raises `UnreadableRecordError`."""
+    try:
+        return decoder.decode(records[-1]) if records else None
+    except DECODE_ERRORS as error:
+        raise unreadable(journal, len(records) - 1, error, without_it) from error
 
 
 class WriteTimes:

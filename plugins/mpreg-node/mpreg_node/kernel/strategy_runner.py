@@ -11,7 +11,7 @@ from mpreg_core.contracts.effects import Ask, Effect, Effects, Emit, Persist, Se
 from mpreg_core.contracts.events import Closed, Decided, Event, ReadDone, StrategyFailed
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.strategy import ConsensusContext, GossipContext, StrategyContext
-from mpreg_core.errors import in_words, place_of
+from mpreg_core.errors import StorageError, in_words, place_of
 from mpreg_core.frames.codec import FrameEncoder, FrameError, MessageDecoder, encode_body
 from mpreg_core.ids import PLANE_OF, Family, NodeId, PoolId, PoolTier
 from mpreg_core.limits import DATAGRAM_BYTES_MAX, SEAL_BYTES_MAX
@@ -22,6 +22,7 @@ from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.context import NodeContext
 from mpreg_node.kernel.events import PositionChanged
 from mpreg_node.kernel.item_store import ItemStore
+from mpreg_node.kernel.journal import UnreadableRecordError
 from mpreg_node.kernel.member_table import MemberTable
 from mpreg_node.wire.channels import channel_id
 from mpreg_node.wire.seal import Sealer
@@ -147,7 +148,10 @@ class StrategyRunner:
             context = ConsensusContext(*place, *given, federation=federation)
         else:
             context = StrategyContext(*place, federation=federation)
-        self.machine: Any = part.create(context)
+        try:
+            self.machine: Any = part.create(context)
+        except StorageError as error:
+            raise UnreadableRecordError(error.message, self.journal.name, error.where) from error
         self.due_ns = _due_ns(self.machine)
 
     def stop(self) -> None:

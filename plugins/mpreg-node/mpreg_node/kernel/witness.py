@@ -119,8 +119,9 @@ class Witness(Timer):
         records = self._journal.take()
         try:
             self._seen = _positions.decode(records[-1]) if records else {}
-        except DECODE_ERRORS:
+        except DECODE_ERRORS as error:  # the voters report their positions again
             self._seen = {}
+            state.losses[JOURNAL] = f"its record {len(records) - 1} cannot be decoded ({error})"
         self._saved, self._records, self._save_ns = self._copy(), len(records), 0
         self._checks: dict[str, Check] = {}
         self._losses: dict[str, tuple[str, int]] = {}
@@ -160,7 +161,7 @@ class Witness(Timer):
             self.due_ns = min(self.due_ns, max(self._state.now_ns + SETTLE_NS, allowed_ns))
             return
         check = self._checks[name] = Check(engine)
-        if not check.was_empty and not check.found:  # an earlier release ran here, and so perhaps at the peers
+        if not check.was_empty and not check.found:  # its format has no positions, so neither may those of the peers
             self._seen.pop(name, None)
         engine.seen = self._seen.setdefault(name, {})
         engine.first_seen = dict(engine.seen)

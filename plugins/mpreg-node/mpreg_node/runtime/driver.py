@@ -148,6 +148,7 @@ class Driver:
             tasks = await stack.enter_async_context(anyio.create_task_group())
             self_test(tasks)
             self._prepare(tasks)
+            stack.enter_context(self.journal.naming_folder())
             await tasks.start(self.journal.run, self._on_persisted, self._on_storage_failed, self._on_refused)
             bound = await tasks.start(self.transport.serve, listen, self)
             # Nothing may be awaited from here to `start`: a frame would find a node that has no wall clock yet.

@@ -15,8 +15,8 @@ import os
 import shutil
 import tempfile
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import partial
 from io import FileIO
 from pathlib import Path
@@ -30,6 +30,8 @@ from mpreg_core.errors import StorageError, in_words
 from mpreg_core.limits import JOURNAL_WAITING_BYTES_MAX
 from mpreg_core.sockets import end_of_turn, not_inherited
 from mpreg_node.kernel.actions import WriteRecord
+from mpreg_node.kernel.journal import UnreadableRecordError
+from mpreg_node.storage.formats import FORMAT, migrate, read_format, write_format
 from mpreg_node.storage.threads import DiskThreads
 from mpreg_node.storage.wal import DamagedLogError, WriteAheadLog
 from mpreg_node.storage.watermark import SUFFIX, Watermark
@@ -50,6 +52,11 @@ Failed = Callable[[str], None]
 
 Refused = Callable[[str], None]
 """Called with a journal that needs a checkpoint, as soon as its earlier records are written."""
+
+
+def folder_of(journal: str) -> str:
+    """Return the name of a journal's folder in the data directory."""
+    return quote(journal, safe="")
 
 
 def _unusable(place: object, number: int | None) -> StorageError:
@@ -106,6 +113,7 @@ class JournalWriter:
         if not nearest.is_dir():
             raise _unusable(self._folder, errno.ENOTDIR)
         try:  # a file system may refuse in spite of the rights, as /proc does
+            read_format(folder)
             tempfile.TemporaryFile(dir=nearest).close()
         except OSError as error:
             if error.errno not in FULL:  # a full disk does not keep a node from starting again
@@ -114,7 +122,7 @@ class JournalWriter:
     def load(
         self, has_peers: Callable[[Mapping[str, tuple[bytes, ...]]], bool] = lambda whole: False
     ) -> dict[str, tuple[bytes, ...]]:
-        """Lock the data directory, and return all records. Raises `StorageError` if it is damaged or in use.
+        """Lock and migrate the data directory, and return all records. Raises `StorageError` if it cannot be used.
 
         `has_peers` gets the whole journals, and says whether the node can get lost records back. If so, a damaged
         journal is no error: it has the records before the damage, and is in `losses`.
@@ -124,6 +132,7 @@ class JournalWriter:
         try:
             make_folder(self._folder)
             self._lock = _lock(self._folder)
+            found_format = read_format(self._folder)
             found, damaged = dict[str, tuple[bytes, ...]](), dict[str, DamagedLogError]()
             folders = {path for path in self._folder.iterdir() if path.is_dir()}
             watermarks = (path for path in self._folder.glob(f"*{SUFFIX}") if not path.name.startswith(APPLE_DOUBLE))
@@ -134,16 +143,42 @@ class JournalWriter:
                     found[name] = tuple(self._logs[name].open())
                 except DamagedLogError as error:
                     damaged[name] = error
-            if damaged and not has_peers(found):
-                raise next(iter(damaged.values()))
+            with self.naming_folder():
+                if damaged and not has_peers(found):
+                    raise next(iter(damaged.values()))
             for name, loss in damaged.items():
                 found[name], self.losses[name] = tuple(self._logs[name].salvage()), loss.damage
             for name in [name for name, records in found.items() if records == (b"",)]:
                 self._logs.pop(name).remove()  # the node died while the journal ended
                 del found[name]
+            if found_format < FORMAT:
+                self._migrate(self._folder, found)
         except OSError as error:
             raise _unusable(error.filename or self._folder, error.errno) from error
         return found
+
+    def _migrate(self, folder: Path, journals: dict[str, tuple[bytes, ...]]) -> None:
+        """Bring the journals to `FORMAT`, here and on the disk. If the disk is full, the next start does it again."""
+        with self.naming_folder():
+            checkpoints = migrate(journals)
+        journals.update((name, (record,)) for name, record in checkpoints.items())
+        try:
+            for name, record in checkpoints.items():
+                self._logs[name].checkpoint(record)
+            write_format(folder)
+        except OSError as error:
+            if error.errno not in FULL:
+                raise
+
+    @contextmanager
+    def naming_folder(self) -> Iterator[None]:
+        """Name the journal's folder in an `UnreadableRecordError`. The pure code that raises it knows no paths."""
+        try:
+            yield
+        except UnreadableRecordError as error:
+            folder = os.path.join(self._folder or "", folder_of(error.journal))
+            error.where = folder + error.where.removeprefix(error.journal)
+            raise
 
     def append(self, record: WriteRecord) -> None:
         """Queue a record. `persisted` is called once it is durable; without a data directory, at once."""
@@ -266,7 +301,7 @@ class JournalWriter:
         assert self._folder is not None
         log = self._logs.get(name)
         if log is None:
-            folder = self._folder / quote(name, safe="")
+            folder = self._folder / folder_of(name)
             log = WriteAheadLog(folder, Watermark(folder))
             log.open()
             self._logs[name] = log

@@ -29,7 +29,7 @@ from mpreg_node.storage.watermark import Extent, Watermark
 _SEGMENT = re.compile(r"[0-9]{8}(\.base)?\.log")
 _HEAD = struct.Struct("<II")
 _MARK = b"\0\0\0\0mpreg synced"
-"""A mark begins with this. To versions without marks, it is a damaged record: they refuse to start and lose nothing."""
+"""A mark begins with this. No record does, because its checksum would be wrong."""
 
 
 _REMEDY = "restore the file, or remove the directory to start with empty state"

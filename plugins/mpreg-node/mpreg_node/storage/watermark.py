@@ -36,7 +36,11 @@ class Watermark:
         self._file = -1
 
     def shortfall(self, found: Extent) -> str:
-        """Return what a log of this extent lacks, or an empty string. Earlier releases wrote no watermark."""
+        """Return what a log of this extent lacks, or an empty string.
+
+        A log without a watermark counts as whole, and gets one when it is opened. It may have an early format, a crash
+        may have followed its first write, or an operator has accepted a loss.
+        """
         if not self.path.exists():
             return ""
         data = self.path.read_bytes()

@@ -306,7 +306,7 @@ def test_a_hub_that_restarts_with_its_clock_days_ahead_gives_up_no_message(fed):
 def test_a_damaged_journal_stops_the_start_and_says_what_to_do(fed):
     fed.world.crash("g")
     fed.world.nodes["g"].disk.append(CUSTODY_JOURNAL, b"\xc1", checkpoint=False)
-    with pytest.raises(StorageError, match="move it away: its messages are then lost"):
+    with pytest.raises(StorageError, match="file away: its messages are then lost"):
         fed.world.start("g")
 
 

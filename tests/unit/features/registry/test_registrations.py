@@ -111,8 +111,6 @@ def test_a_node_that_is_no_local_hub_any_more_has_no_clusters_of_its_earlier_lif
 def test_a_record_that_is_none_refuses_to_start_and_says_what_to_do(fed):
     fed.world.crash(HUB)
     fed.world.nodes[HUB].disk.journals[REGISTRATIONS_JOURNAL] = [b"\xc1"]
-    with pytest.raises(
-        StorageError, match="move it away: the instances of this hub must then register again"
-    ) as caught:
+    with pytest.raises(StorageError, match="file away: the instances of this hub must then register again") as caught:
         fed.world.start(HUB)
     assert caught.value.where == "clusters, record 0"

@@ -133,7 +133,7 @@ def test_a_journal_that_refused_a_record_is_written_anew_at_once(pools, name):
 def test_a_record_that_is_none_refuses_to_start_and_says_what_to_do(pools):
     pools.world.crash("l-us-1")
     pools.world.nodes["l-us-1"].disk.journals[STATE_JOURNAL] = [b"\xc1"]
-    with pytest.raises(StorageError, match="restore the journal, or move it away") as caught:
+    with pytest.raises(StorageError, match="restore the journal from a copy, or move") as caught:
         pools.world.start("l-us-1")
     assert caught.value.where == "state, record 0"
 

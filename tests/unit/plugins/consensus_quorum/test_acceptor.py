@@ -252,9 +252,7 @@ def test_only_the_proposer_can_withdraw_a_proposal(make_solo: Any) -> None:
 def test_a_foreign_journal_is_refused_with_a_clear_error(make_solo: Any, record: bytes) -> None:
     solo = make_solo()
     solo.records.append(record)
-    with pytest.raises(
-        StorageError, match="record 3: this record was not written by this version of the quorum engine"
-    ):
+    with pytest.raises(StorageError, match="record 3: the quorum engine cannot decode this record"):
         solo.start()
 
 

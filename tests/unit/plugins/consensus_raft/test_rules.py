@@ -407,7 +407,7 @@ def test_who_is_no_voter_any_more_stands_only_until_that_is_committed() -> None:
 
 
 def test_a_journal_of_another_engine_is_refused() -> None:
-    with pytest.raises(StorageError, match="this record was not written by this version of the raft engine"):
+    with pytest.raises(StorageError, match="the raft engine cannot decode this record"):
         Lone((b"\x93\x09\x01\x02",))
 
 

@@ -1,7 +1,7 @@
 """Commits the markers of a restore in the pool's engine, so that a read barrier brings them to a member that was away.
 
-They are the value of a key without a `/`, which is no key of the store: users do not see it, and older releases ignore
-it. Each restore has a key of its own, so a late commit cannot replace the markers of a newer restore.
+They are the value of a key without a `/`, which is no key of the store, so users do not see it.
+Each restore has a key of its own, so a late commit cannot replace the markers of a newer restore.
 
 Gossip spreads the markers too, so a restore needs no quorum. The member that restored proposes until there is one.
 """

@@ -7,8 +7,9 @@ engine of this node decides are not among them: its own journal has them.
 from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
 
-from mpreg_core.errors import MpregError, StorageError, UnavailableError
+from mpreg_core.errors import MpregError, UnavailableError
 from mpreg_core.ids import NodeId
+from mpreg_node.kernel.journal import unreadable
 from mpreg_node.kernel.state import NodeState
 
 STATE_JOURNAL = "state"
@@ -67,14 +68,13 @@ class JournaledStore:
         self._waiting: list[Callable[[], object]] = []  # for the record of this step
 
     def restore(self, take: Callable[[bytes], None]) -> None:
-        """Replay the records of the previous process run. Raises `StorageError` for an invalid record."""
+        """Replay the records of the previous process run. Raises `UnreadableRecordError`."""
         records = self._journal.take()
         for number, record in enumerate(records):
             try:
                 take(record)
             except MpregError as error:
-                advice = f"restore the journal, or move it away: {self._without_it}"
-                raise StorageError(f"{error}; {advice}", where=f"{self._journal.name}, record {number}") from error
+                raise unreadable(self._journal.name, number, error, self._without_it) from error
         self._bytes = sum(map(len, records))
         self._store.unsaved.clear()
 

@@ -8,13 +8,11 @@ at the start, and is not listed, is complete.
 """
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Literal, TypeAlias
 
 from msgspec import msgpack
 
 from mpreg_core.api.state import Scope
-from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import NodeId
 from mpreg_core.toolbox.silence import silence_ns_max
 from mpreg_node.crdt.clock import Stamp
@@ -22,6 +20,7 @@ from mpreg_node.crdt.keys import FullKey, full_key
 from mpreg_node.crdt.registers import LWWRegister
 from mpreg_node.crdt.restore import RESTORED
 from mpreg_node.crdt.store import StateStore
+from mpreg_node.kernel.journal import decode_last
 from mpreg_node.kernel.state import NodeState
 
 JOURNAL = "restores"
@@ -42,10 +41,9 @@ class Restores:
         self._journal = state.journal(JOURNAL)
         self._known: dict[FullKey, tuple[Stamp, Progress]] = {}  # by marker key
         self._pushed_until_ns = 0
-        with suppress(*DECODE_ERRORS):
-            for record in self._journal.take()[-1:]:
-                for scope, domain, epoch in _incomplete.decode(record):
-                    self._known[full_key(scope, domain, RESTORED)] = epoch, "comparing"
+        without_it = "the node then takes an unfinished restore for complete, so repeat `mpreg restore`"
+        for scope, domain, epoch in decode_last(JOURNAL, self._journal.take(), _incomplete, without_it) or ():
+            self._known[full_key(scope, domain, RESTORED)] = epoch, "comparing"
 
     def progress(self, full: FullKey) -> Progress:
         """A domain is also `complete` if it was never restored, or if this node is not in the pool that decides."""

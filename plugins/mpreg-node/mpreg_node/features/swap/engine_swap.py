@@ -20,6 +20,7 @@ from mpreg_node.crdt.keys import full_key
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.swap.record import KEY, Engine, Pick, Strategies
 from mpreg_node.kernel.bindings import StrategyBinding
+from mpreg_node.kernel.journal import decode_last
 from mpreg_node.kernel.pool_stack import PoolStack
 
 LINGER_NS = 10 * NS_PER_S
@@ -33,6 +34,8 @@ CLOSE_TIMEOUT_NS = 5 * NS_PER_S
 
 COORDINATOR_NS = 2 * NS_PER_S
 """After this time, any member takes step 3. The coordinator may have missed the close, and needs that record itself."""
+
+_engines = msgpack.Decoder(Engine)
 
 
 class EngineSwap:
@@ -54,17 +57,21 @@ class EngineSwap:
         self._since_ns: dict[PoolId, int] = {}
 
     def begin_with(self, tier: PoolTier, pool: PoolId) -> None:
-        """Before the node enters a pool: have it run the engine that it ran when it stopped."""
-        records = self._state.journal(f"{pool}/engine").records()
+        """Before the node enters a pool: have it run the engine that it ran when it stopped.
+
+        Raises `UnreadableRecordError`.
+        """
+        journal = self._state.journal(f"{pool}/engine")
+        without_it = "the node then starts its configured engine, without the decisions since the swap"
+        if (engine := decode_last(journal.name, journal.records(), _engines, without_it)) is None:
+            return
         try:
-            engine = msgpack.decode(records[-1], type=Engine) if records else None
-            if engine is not None:
-                closed = Closed(engine.number, engine.voters, forgot=True)  # if it has records, it knows what it did
-                self._state.engines[pool] = self._part(tier, engine.pick), closed
-                self.at[pool] = engine
-                for old in self._state.journals(f"{pool}/consensus"):
-                    if int(old.name.removeprefix(f"{pool}/consensus")[1:] or 0) < engine.number:
-                        old.end()  # the node stopped before it could do this
+            closed = Closed(engine.number, engine.voters, forgot=True)  # if it has records, it knows what it did
+            self._state.engines[pool] = self._part(tier, engine.pick), closed
+            self.at[pool] = engine
+            for old in self._state.journals(f"{pool}/consensus"):
+                if int(old.name.removeprefix(f"{pool}/consensus")[1:] or 0) < engine.number:
+                    old.end()  # the node stopped before it could do this
         except Exception as error:
             self._state.core_errors.add(f"creating the engine of {pool}", error)
 

@@ -41,7 +41,6 @@ from mpreg_core import (
     UnavailableError,
 )
 from mpreg_core.errors import in_words
-from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.features.swap.comparison import Compared, compare
@@ -82,6 +81,7 @@ from mpreg_node.features.swap.stragglers import StragglerRepair
 from mpreg_node.features.swap.transports import OwnTransports
 from mpreg_node.kernel.bindings import StrategyBinding
 from mpreg_node.kernel.feature import Channel, Feature
+from mpreg_node.kernel.journal import decode_last
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
@@ -142,9 +142,8 @@ class Swaps(Feature):
 
     def start(self) -> None:
         """Restore the strategies that were active when the node stopped, even if its configuration differs."""
-        for record in self._journal.take()[-1:]:
-            with suppress(*DECODE_ERRORS):  # a damaged record is ignored; the pool has the value
-                self._saved = _saved.decode(record)
+        without_it = "the node then starts with its configured strategies, and not with those of the last swap"
+        self._saved = decode_last(self._journal.name, self._journal.take(), _saved, without_it) or {}
         self._verified.known = dict(self._saved)
         for pool, strategies in self._saved.items():
             self.transports.follow(self.reconciler.begin_with(strategies, pool), strategies.pick("transport"))
