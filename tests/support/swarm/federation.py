@@ -21,6 +21,7 @@ from mpreg_client import Client
 from mpreg_core import MpregError, StorageError, seconds
 from mpreg_node import Node
 from mpreg_node.config.load import read_config
+from mpreg_node.kernel.journal import UnreadableRecordError
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.security.jwt import Tokens
 from mpreg_testkit.sim.fleet import place_of, region_name
@@ -224,6 +225,8 @@ class NodeHost(Host):
             self.embedded = Node(self.config, plugins=loaded, services=listens)
             async with self.embedded as node:
                 await self._serve(node)
+        except UnreadableRecordError as error:  # no fault of a disk leaves such a record, because of its checksum
+            self.federation.fail(Violation("records", f"{self.name} cannot read what it wrote: {error}"))
         except StorageError as error:
             self.refusal = str(error)
 
