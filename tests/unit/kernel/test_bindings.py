@@ -3,6 +3,7 @@
 import pytest
 from msgspec import msgpack
 
+from mpreg_core import StorageError
 from mpreg_node.kernel.bindings import PersistentState, decode_remembered
 
 OLD, NEW = PersistentState(3), PersistentState(4, keys={"global": (b"k",)})
@@ -13,8 +14,12 @@ OLD, NEW = PersistentState(3), PersistentState(4, keys={"global": (b"k",)})
     [
         ([], PersistentState()),
         ([msgpack.encode(OLD), msgpack.encode(NEW)], NEW),
-        ([msgpack.encode(OLD), b"\xc1"], PersistentState()),
     ],
 )
-def test_the_last_record_counts_and_a_damaged_one_is_none(records, expected):
+def test_the_last_record_counts(records, expected):
     assert decode_remembered(records) == expected
+
+
+def test_a_last_record_that_cannot_be_decoded_is_an_error():
+    with pytest.raises(StorageError, match="node, record 1: cannot decode this record"):
+        decode_remembered([msgpack.encode(OLD), b"\xc1"])
