@@ -9,9 +9,6 @@ from pathlib import Path
 
 import webencodings
 
-NOT_DECODED = "\ufffd"
-"""The replacement character, which lenient decoders put for invalid bytes."""
-
 PEM_BYTES_MAX = 64 * 1024 * 1024
 """Size limit of a file of certificates or revocation lists."""
 

@@ -50,7 +50,6 @@ PARTS = {
         for name in ("backup", "locks", "operations")
     },
     f"{NODE}/features/probes/health.py": "tests/unit/observe",
-    f"{NODE}/compat": "tests/unit/[af]*",
     f"{NODE}/wire/directory_rows.py": WHOLE_NODES,
     f"{NODE}/plugins/resolve.py": "tests/unit/config",
     f"{NODE}/kernel/journal.py": "tests/unit/[fkrs]*",

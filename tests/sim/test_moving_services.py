@@ -55,7 +55,7 @@ def test_the_first_request_of_a_caller_waits_for_a_service_that_is_between_two_h
     world._do(above, above.core.drain(world._now(above)))
     moving = world.nodes["ap-south-2"].core.state
     world.run_until(lambda: moving.parent == "eu-west", 5)
-    world.pause("eu-west")  # so the old hub withdraws the services before the new one advertises them
+    world.pause("eu-west")  # so the former hub withdraws the services before the new one advertises them
     world.later(0.25, lambda: world.resume("eu-west"))
     tokens = []
     for name in names:

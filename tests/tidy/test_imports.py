@@ -47,7 +47,6 @@ PURE_LAYERS = (
     node("access wire __version__"),
     node("kernel"),
     node("crdt"),
-    node("compat"),
     below("mpreg_node.config", "decode placeholders problems quantities redact"),  # a swap decodes options
     features("shared"),
     features("topology"),

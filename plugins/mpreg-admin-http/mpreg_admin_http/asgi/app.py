@@ -29,7 +29,6 @@ from mpreg_admin_http.backend import Backend
 from mpreg_admin_http.routes.payloads import RequestBody
 from mpreg_core import ANYBODY, Identity, MpregError, UnavailableError
 from mpreg_core.api.identity import ROLES
-from mpreg_core.text_files import NOT_DECODED
 from mpreg_node import Access
 from mpreg_node.api.state.state import Keys
 
@@ -59,7 +58,7 @@ def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:
         headers, certificate = headers_of(scope), certificate_of(scope)
         try:
             try:
-                if NOT_DECODED in scope["path"]:
+                if "\N{REPLACEMENT CHARACTER}" in scope["path"]:
                     check_encoding(scope["raw_path"], "path")
                 route, path = router.find(scope["method"], scope["path"], scope.get("raw_path") or b"")
                 identity, access, raw = ANYBODY, backend.anybody, b""

@@ -99,12 +99,6 @@ def test_a_silent_backend_gets_the_least_window_unless_it_has_streams_or_slow_ca
     assert (quick.window, quick.is_tracking, streaming.window, slow.window) == (WINDOW_MIN, True, UNLIMITED, before)
 
 
-def test_a_stream_that_has_ended_is_no_longer_open():
-    backend = with_streams(3)
-    end_stream(backend, 1, 0.1)
-    assert backend.open_streams == 2
-
-
 def test_a_stream_shows_that_those_before_it_run_too():
     first, last, failed = with_streams(8), with_streams(8), with_streams(8)
     end_stream(first, 0, 1)

@@ -62,7 +62,7 @@ DELETE_S = 5.0
 """Timeout of a delete."""
 
 WAKING_NS, HEAR_S = 2 * NS_PER_S, 0.1
-"""Within `WAKING_NS` of a pause, a write without a window waits `HEAR_S`: its caller may have disconnected."""
+"""Within `WAKING_NS` of a pause, a write over HTTP waits `HEAR_S`: its caller may have disconnected."""
 
 
 @explains_wrong_calls
@@ -144,8 +144,6 @@ class Keys(KeyValueBase, StateApi):
 
     async def write(self, call: PutCall | TakeCall | DeleteCall) -> object:
         """Execute a client's write. With a window, the response is `Written` or `Late`."""
-        if call.window is None and (self.was_paused or self._waking.locked()):
-            await self.hear_callers()
         try:
             result: object
             if isinstance(call, PutCall):

@@ -10,7 +10,7 @@ Each hub advertises a table (`wire/directory_rows.py`) to the other hubs of its 
 So a change costs one small row at each hub. A node of a local pool has no table. Its rows are derived from the record
 that it gossips (`registry.py`).
 
-A node that moves leaves its old hub before the new one advertises its rows. The old hub marks those rows as moving, and
+A node that moves leaves its hub before the next one advertises its rows. The former hub marks those rows as moving, and
 the marks go up the tree with the withdrawal. Each hub drops a mark when it sees the row again, or after `MOVING_NS`.
 
 The dimensions that a hub wants of a service spread along the same tree, and each hub then advertises a breakdown too.

@@ -141,11 +141,6 @@ class Parallelism:
             self._conclude()
 
     @property
-    def open_streams(self) -> int:
-        """The streams that the backend has accepted, with or without an item."""
-        return len(self._streams)
-
-    @property
     def is_slow(self) -> bool:
         """True if the last calls that have ended were slow."""
         return bool(self._samples)
