@@ -114,6 +114,14 @@ def decode_headers(block: bytes | None) -> Headers:
         raise InvalidInputError(f"headers: expected a JSON object of strings: {error}") from None
 
 
+def needs_support(block: bytes | None) -> bool:
+    """Return True if a call must fail at a plugin that cannot deliver headers: it has more than `TRACE_HEADERS`."""
+    try:
+        return not TRACE_HEADERS.issuperset(decode_headers(block))
+    except InvalidInputError:
+        return True
+
+
 def to_http(headers: Mapping[str, str]) -> dict[str, str]:
     """Return headers under their names in HTTP. The values are to be sent as UTF-8."""
     return {name if name in TRACE_HEADERS else HTTP_PREFIX + name: value for name, value in headers.items()}

@@ -10,7 +10,7 @@ from each_kind import each_kind
 from real_nodes import port_of, until
 
 from mpreg_client import Client, HandlerError, InvalidInputError, Message, Request, Response
-from mpreg_core.api.headers import check_headers, decode_headers, encode_headers, from_http, to_http
+from mpreg_core.api.headers import check_headers, decode_headers, encode_headers, from_http, needs_support, to_http
 from mpreg_core.limits import HEADER_BYTES_MAX, HEADERS_MAX, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX
 
 LARGEST = {"a": "x" * (HEADER_BYTES_MAX - len('{"a":""}'))}
@@ -110,6 +110,7 @@ async def test_the_largest_headers_cross_hubs_beside_the_largest_payload(node):
 def test_a_receiver_checks_headers_again(block):
     with pytest.raises(InvalidInputError):
         decode_headers(block)
+    assert needs_support(block)
 
 
 def test_a_message_with_headers_is_still_a_value():

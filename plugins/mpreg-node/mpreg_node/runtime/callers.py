@@ -10,7 +10,7 @@ from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
 from mpreg_client.wire.outcomes import TIME_SPENT, UNSUPPORTED, effective_code
 from mpreg_client.wire.payload import BYTES_TYPE, encode_payload, from_content, to_content
 from mpreg_core.api.clusters import HealthCheck
-from mpreg_core.api.headers import TRACE_HEADERS, decode_headers
+from mpreg_core.api.headers import decode_headers, needs_support
 from mpreg_core.contracts.caller import Call, Caller, CallerSpec, Polled
 from mpreg_core.errors import (
     HandlerError,
@@ -67,8 +67,8 @@ class Callers:
             headers = decode_headers(envelope.headers)
         except InvalidInputError as error:
             return error.code, b"", sendable(error.message), False
-        spec = None if TRACE_HEADERS.issuperset(headers) else self._specs.get(invoke.endpoint.partition(":")[0])
-        if spec is not None and not spec.has_headers:
+        spec = self._specs.get(invoke.endpoint.partition(":")[0]) if headers else None
+        if spec is not None and not spec.has_headers and needs_support(envelope.headers):
             return UNSUPPORTED.code, b"", f"the hub's plugin {spec.name} cannot pass headers on: upgrade it", False
         call = Call(
             invoke.endpoint,
