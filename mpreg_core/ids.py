@@ -1,6 +1,6 @@
 """Names of things: nodes, pools, instances, regions and the closed vocabularies of the federation."""
 
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from mpreg_core.names import PLANES as PLANES
 from mpreg_core.names import TIERS as TIERS
@@ -8,10 +8,10 @@ from mpreg_core.names import Plane as Plane
 from mpreg_core.names import Tier as Tier
 from mpreg_core.names import is_id, pool_id
 
-NodeId: TypeAlias = str
-PoolId: TypeAlias = str
-ClusterId: TypeAlias = str
-Region: TypeAlias = str
+NodeId = str
+PoolId = str
+ClusterId = str
+Region = str
 
 PoolTier = Literal["global", "regional", "local"]
 """A pool's level: that of the hub that leads it."""

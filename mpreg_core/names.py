@@ -3,13 +3,13 @@
 import re
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import Annotated, Literal, NamedTuple, TypeAlias, get_args
+from typing import Annotated, Literal, NamedTuple, get_args
 
 from msgspec import Meta
 
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 
-Name: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
+type Name = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
 """A name, id or code in a frame. Its length is bounded, because nodes store many of them."""
 
 Tier = Literal["global", "regional", "local", "cluster"]

@@ -18,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parent))
 
@@ -33,7 +33,7 @@ from three_nodes.trio import START_S, Servers, Unavailable, free_ports, program
 SECONDS, PROGRAMS, TTL_S, LEASE_S, THREADS = 4.0, (1, 16), 60, 3600, 256
 JARS = "/usr/share/java"
 
-Lock: TypeAlias = Callable[[], AbstractAsyncContextManager[object]]
+type Lock = Callable[[], AbstractAsyncContextManager[object]]
 """A program's lock, to be held for a moment."""
 
 

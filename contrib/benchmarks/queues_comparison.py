@@ -24,7 +24,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parent))
 
@@ -42,7 +42,7 @@ SECONDS = 5.0
 FETCHED = 256
 IN_FLIGHT = (1, 16, 128)
 
-Step: TypeAlias = Callable[[], Awaitable[object]]
+type Step = Callable[[], Awaitable[object]]
 
 _names = (f"bench-{number}" for number in itertools.count())
 

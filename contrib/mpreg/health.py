@@ -2,14 +2,14 @@
 
 from collections.abc import Callable, Mapping
 from inspect import iscoroutinefunction
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
 from mpreg.production.node import NOT_RUNNING, NodeCheck, configure, is_running
 from mpreg_core import Check, InvalidInputError, NodeApi
 
-Answer: TypeAlias = Check | Mapping[str, Any] | bool
+type Answer = Check | Mapping[str, Any] | bool
 """The result of a check: `{"status": "degraded", "details": {...}}`, or True for healthy and False for unhealthy."""
 
 

@@ -68,19 +68,19 @@ def sheet(name: str) -> str:
     return "\n".join(map(_sheet, leaves(below(main_context(), name))))
 
 
-def main_context() -> "Context":
+def main_context() -> Context:
     """That of `mpreg` itself."""
     return cast("Context", typer.Context(typer.main.get_command(app), info_name="mpreg"))
 
 
-def below(context: "Context", name: str) -> "Context":
+def below(context: Context, name: str) -> Context:
     """The context of a command in a group. The command is imported."""
     _, command, _ = cast(Group, context.command).resolve_command(context, [name])
     assert command is not None
     return cast("Context", typer.Context(command, info_name=name, parent=cast("typer.Context", context)))
 
 
-def leaves(context: "Context") -> "Iterator[Context]":
+def leaves(context: Context) -> Iterator[Context]:
     """The contexts of all commands in a group, and in groups within it. A command that is no group is its own leaf."""
     if not isinstance(context.command, Group):
         yield context
@@ -91,7 +91,7 @@ def leaves(context: "Context") -> "Iterator[Context]":
         yield from leaves(below(context, name))
 
 
-def _sheet(context: "Context") -> str:
+def _sheet(context: Context) -> str:
     """A command's part of the page."""
     command = context.command
     path = context.command_path.removeprefix("mpreg ")

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Any, NoReturn, TypeAlias
+from typing import Annotated, Any, NoReturn
 
 import msgspec
 
@@ -10,7 +10,7 @@ from mpreg_core.errors import InvalidInputError
 from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.limits import HEADER_BYTES_MAX, HEADERS_MAX
 
-HeaderBlock: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=HEADER_BYTES_MAX)]
+HeaderBlock = Annotated[bytes, msgspec.Meta(max_length=HEADER_BYTES_MAX)]
 """Headers on the wire: a JSON object, or no bytes at all. Hops pass it on without reading it."""
 
 TRACE_HEADERS = frozenset(("traceparent", "tracestate", "baggage"))

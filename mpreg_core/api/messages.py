@@ -9,7 +9,6 @@ from typing import (
     ClassVar,
     Generic,
     Protocol,
-    TypeAlias,
     TypedDict,
     TypeVar,
     Unpack,
@@ -26,7 +25,7 @@ from mpreg_core.api.identity import Principal
 if TYPE_CHECKING:
     from typing_extensions import TypeForm as TypeForm
 
-    Json: TypeAlias = bool | int | float | str | Sequence[Any] | Mapping[str, Any] | None
+    Json = bool | int | float | str | Sequence[Any] | Mapping[str, Any] | None
 else:
     TypeForm = type
     Json = Any  # msgspec decodes no such union; what it decodes from JSON is this by itself
@@ -34,7 +33,7 @@ T = TypeVar("T", default=Any)
 """For structs. A type parameter would rename their JSON schemas, and their fields would not pickle."""
 ANYTHING: Any = Any
 """The default of a parameter that takes a type."""
-Body: TypeAlias = Json | bytes
+Body = Json | bytes
 """A received payload of a request, a reply or a message: JSON or bytes. JSON cannot contain bytes."""
 
 
@@ -51,9 +50,9 @@ class PydanticModel(Protocol):
         """Its JSON text."""
 
 
-Value: TypeAlias = Json | Struct | Dataclass | PydanticModel
+type Value = Json | Struct | Dataclass | PydanticModel
 """The value of a key, as a program writes it. Objects are stored as JSON."""
-Payload: TypeAlias = Value | bytes
+Payload = Value | bytes
 """A payload as a program sends it. Objects are sent as JSON."""
 
 
@@ -140,11 +139,11 @@ class Message(Struct, Generic[T], frozen=True, dict=True):
     headers: Mapping[str, str] = NO_HEADERS
 
 
-Handler: TypeAlias = Callable[[Any], Awaitable[Payload]]
+Handler = Callable[[Any], Awaitable[Payload]]
 """An async function that takes a `Request`. If its parameter has another annotation, it takes the payload as that type.
 """
-_Outcome: TypeAlias = Awaitable[Payload] | AsyncIterator[Payload]
-AnyHandler: TypeAlias = Callable[[Any], _Outcome] | Callable[[Any, Request], _Outcome]
+type _Outcome = Awaitable[Payload] | AsyncIterator[Payload]
+type AnyHandler = Callable[[Any], _Outcome] | Callable[[Any, Request], _Outcome]
 """What `serve` takes: a `Handler`, one that also takes the `Request` after its payload, or either with `yield`."""
 
 

@@ -6,7 +6,7 @@ Commands end in bounded time, or raise an `MpregError`.
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Literal, Protocol, TypeAlias
+from typing import Any, Literal, Protocol
 
 from msgspec import Struct
 
@@ -114,7 +114,7 @@ class Check(Struct, frozen=True):
     details: dict[str, Any]
 
 
-AddedCheck: TypeAlias = Callable[[Mapping[str, Check]], Check]
+type AddedCheck = Callable[[Mapping[str, Check]], Check]
 """A check that a program adds to its node's own checks. It gets these, by name."""
 
 
@@ -139,7 +139,7 @@ class FindingView(Struct, frozen=True, omit_defaults=True):
     affects: str
     do: str
     kind: str
-    symptoms: "tuple[FindingView, ...]" = ()
+    symptoms: tuple[FindingView, ...] = ()
     cause: str = ""
 
 

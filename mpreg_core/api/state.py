@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from enum import Enum
-from typing import Any, Generic, Literal, Never, Protocol, TypeAlias, cast
+from typing import Any, Generic, Literal, Never, Protocol, cast
 
 from msgspec import Struct
 
@@ -16,7 +16,7 @@ Consistency = Literal["eventual", "linearizable"]
 StatePolicy = Literal[
     "last_write_wins", "first_write_wins", "vector_clock", "counter", "set", "map", "sequence", "custom", "consensus"
 ]
-PolicyName: TypeAlias = str
+type PolicyName = str
 """A `StatePolicy`. For a plugin's policy it is `custom:<name>`, with the name of its `MergePolicySpec`."""
 
 

@@ -3,13 +3,13 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from mpreg_core.api.clusters import ClusterStatus
 from mpreg_core.api.headers import NO_HEADERS
 from mpreg_core.api.identity import Principal
 
-Polled: TypeAlias = tuple[ClusterStatus, str] | tuple[ClusterStatus, str, list[str]]
+Polled = tuple[ClusterStatus, str] | tuple[ClusterStatus, str, list[str]]
 """The status and the output of a health check, and for a model server the names of its models."""
 
 

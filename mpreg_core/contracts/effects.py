@@ -4,7 +4,6 @@ Effects are a list or a tuple, never a generator. The node carries them out in o
 """
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -55,7 +54,7 @@ class Ask(Struct, frozen=True, tag="ask"):
     question: Struct
 
 
-Effect: TypeAlias = Send | Persist | Emit | Ask
-Effects: TypeAlias = Sequence[Effect]
+Effect = Send | Persist | Emit | Ask
+Effects = Sequence[Effect]
 
 NOTHING: Effects = ()

@@ -9,7 +9,7 @@ than the body. If it raises, that request gets 500.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from msgspec import Struct
 
@@ -93,7 +93,7 @@ class GatewayFailure(Struct, frozen=True):
     is_definite: bool = True
 
 
-RouteResult: TypeAlias = Destination | ReadBody | GatewayResponse
+RouteResult = Destination | ReadBody | GatewayResponse
 
 
 class GatewayRoute(Protocol):
@@ -144,4 +144,4 @@ class GatewayRouteSpec[OptionsT: Struct | None]:
     samples: tuple[GatewayRequest, ...] = ()
 
 
-AnyGatewayRouteSpec: TypeAlias = GatewayRouteSpec[Any]
+AnyGatewayRouteSpec = GatewayRouteSpec[Any]

@@ -6,7 +6,7 @@ bad router can make a request slow, but it cannot send it in circles.
 """
 
 from collections.abc import Mapping
-from typing import Literal, Protocol, TypeAlias
+from typing import Literal, Protocol
 
 from msgspec import Struct
 
@@ -60,7 +60,7 @@ class Refuse(Struct, frozen=True):
     reason: str
 
 
-Route: TypeAlias = Local | Forward | Refuse
+Route = Local | Forward | Refuse
 
 
 class Router[MessageT: Struct](Machine[MessageT], Protocol):

@@ -6,7 +6,7 @@ spec names its `backends`.
 
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.failure_detector import Trouble
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from anyio.abc import TaskStatus
 
 
-Datagram: TypeAlias = tuple[bytes, Any]
+type Datagram = tuple[bytes, Any]
 """A received datagram, and its source as the transport knows it."""
 
 

@@ -1,13 +1,13 @@
 """Endpoints and the addresses that the system has for them."""
 
 import socket
-from typing import NamedTuple, TypeAlias, cast
+from typing import NamedTuple, cast
 
 import anyio
 
 from mpreg_core.names import Endpoint
 
-SockAddr: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
+SockAddr = tuple[str, int] | tuple[str, int, int, int]
 
 
 def endpoint_of(address: SockAddr) -> Endpoint:

@@ -4,12 +4,12 @@ import errno
 import os
 import socket
 import ssl
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from mpreg_core.api.identity import CERTIFICATE_EXPIRED
 from mpreg_core.errors import ForbiddenError
 
-Evidence: TypeAlias = Literal["refused", "reset", "unreachable"]
+Evidence = Literal["refused", "reset", "unreachable"]
 """The evidence about a peer that a socket error gives to failure detectors."""
 
 UNREACHABLE = frozenset((errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN, errno.ENETDOWN, errno.ETIMEDOUT))

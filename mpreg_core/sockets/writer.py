@@ -3,14 +3,14 @@
 import socket
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 import anyio
 
 from mpreg_core.sockets.secure import WOULD_BLOCK
 
-Task: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
-StartSoon: TypeAlias = Callable[[Task], object]
+Task = Callable[[], Coroutine[Any, Any, None]]
+StartSoon = Callable[[Task], object]
 
 
 class Writer:

@@ -128,7 +128,7 @@ class NodeProcess:
 
     # its life
 
-    def start(self) -> "NodeProcess":
+    def start(self) -> NodeProcess:
         assert self._process is None, f"{self.id} runs already"
         with self.log_file.open("ab") as log:
             self._process = subprocess.Popen(
@@ -143,7 +143,7 @@ class NodeProcess:
         return self
 
     @property
-    def process(self) -> "subprocess.Popen[bytes]":
+    def process(self) -> subprocess.Popen[bytes]:
         assert self._process is not None, f"{self.id} does not run"
         return self._process
 
@@ -358,7 +358,7 @@ class Toolbox:
         self.nodes.append(made)
         return made
 
-    def program(self, namespace: str, *arguments: object, **options: Any) -> "subprocess.Popen[bytes]":
+    def program(self, namespace: str, *arguments: object, **options: Any) -> subprocess.Popen[bytes]:
         """Start Python in a network namespace. It is ended with the tests it belongs to."""
         python = ("ip", "netns", "exec", namespace, sys.executable, "-c", _BOUND_TO_PARENT, sys.executable)
         self.programs.append(subprocess.Popen((*python, *map(str, arguments)), stdin=subprocess.DEVNULL, **options))

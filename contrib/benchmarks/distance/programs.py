@@ -14,14 +14,14 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from math import inf
 from statistics import median
-from typing import Any, TypeAlias
+from typing import Any
 
 from three_nodes.hubs import voters_at
 
 from distance.clients import CHUNK, PATIENCE_S, TOKENS_A_SECOND, EtcdClient, HttpClient, MpregClient
 from mpreg_client import Client, MpregError, tls_context
 
-Caller: TypeAlias = MpregClient | HttpClient
+type Caller = MpregClient | HttpClient
 FAILURES = (MpregError, OSError, EOFError)
 TIMEOUT_S, PAUSE_S = 5.0, 0.1
 VALUE_BYTES = 100_000

@@ -4,7 +4,7 @@ import argparse
 import statistics
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
-from typing import Any, TypeAlias
+from typing import Any
 
 from published.recording import record
 
@@ -16,7 +16,7 @@ ENGINES = ("quorum", "raft")
 
 SECURITY = {"tls": "mutual TLS", "plain": "plain TCP"}
 
-Row: TypeAlias = Callable[[Any], Awaitable[Mapping[str, float]]]
+type Row = Callable[[Any], Awaitable[Mapping[str, float]]]
 """Measures one make once, and returns its figures by name. A make that cannot do the work has none."""
 
 

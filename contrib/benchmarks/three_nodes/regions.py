@@ -32,7 +32,7 @@ class Network(NamedTuple):
     """The regions and their links. `sent_bytes` counts the IP bytes from the first region to the second."""
 
     sites: dict[str, Site]
-    way: "Way"
+    way: Way
     sent_bytes: Callable[[], int]
 
 

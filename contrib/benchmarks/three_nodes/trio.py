@@ -96,7 +96,7 @@ class Servers:
         return Path(tempfile.mkdtemp(prefix="three-nodes-", dir=Path.cwd()))
 
     @cached_property
-    def credentials(self) -> "Credentials":
+    def credentials(self) -> Credentials:
         """A CA of its own."""
         from three_nodes.credentials import Credentials  # a release without `mpreg init` imports this file too
 

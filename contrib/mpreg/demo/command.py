@@ -53,7 +53,7 @@ def command(
     raise SystemExit(DONE)
 
 
-def _show(shape: "Shape", specs: tuple[str, ...], api_port: int, duration_s: float | None) -> "Step | None":
+def _show(shape: Shape, specs: tuple[str, ...], api_port: int, duration_s: float | None) -> Step | None:
     import anyio
     from rich.console import Console
 

@@ -1,14 +1,13 @@
 """What the recent prefix watches could read. A `Last-Event-ID` is only a revision, so the node remembers the rest."""
 
 from collections import OrderedDict
-from typing import TypeAlias
 
 from mpreg_node.api.access.key_access import PrefixView
 
 WATCHES_MAX = 4_096
 """A watch that is forgotten resumes with a new listing, as it does at another node."""
 
-WatchKey: TypeAlias = tuple[str, tuple[str, ...], str, str]
+type WatchKey = tuple[str, tuple[str, ...], str, str]
 """The caller's subject and roles, the prefix, and the scope."""
 
 

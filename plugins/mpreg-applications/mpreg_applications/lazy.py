@@ -25,7 +25,7 @@ class LazyCaller:
         if self._caller is None:
             self._caller = ApplicationCaller(self._networks)
 
-    async def _built(self) -> "ApplicationCaller":
+    async def _built(self) -> ApplicationCaller:
         if self._caller is None:
             await anyio.to_thread.run_sync(self._build, limiter=self._building)
         assert self._caller is not None

@@ -112,7 +112,7 @@ class ResponseOp(Struct, frozen=True):
     """The response to one operation of a transaction."""
 
     response_put: PutResponse | None = None
-    response_txn: "TxnResponse | None" = None
+    response_txn: TxnResponse | None = None
     response_range: RangeResponse | None = None
 
 

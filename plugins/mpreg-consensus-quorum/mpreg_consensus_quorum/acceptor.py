@@ -11,7 +11,6 @@ That vote waits until a quorum of the configuration is up.
 """
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from mpreg_consensus_quorum.fetcher import Fetcher
 from mpreg_consensus_quorum.ledger import REFUSALS_MAX, Slot
@@ -42,7 +41,7 @@ from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NodeId, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY
 
-Validator: TypeAlias = Callable[[Proposal], bool]
+type Validator = Callable[[Proposal], bool]
 """Decides whether this node accepts a proposal. It must be pure; an exception stops the engine."""
 
 ANSWER_BYTES_MAX = 2 * 1024 * 1024

@@ -4,7 +4,7 @@ Every message about an undecided instance names its ballot. Requests name the se
 differs from the receiver's, the receiver only helps the lagging side to catch up.
 """
 
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Struct, structs
@@ -348,7 +348,7 @@ class ScanPage(Struct, frozen=True, array_like=True, tag=15):
     entries: tuple[ScanEntry, ...]
 
 
-Batched: TypeAlias = Prepare | Promise | Accept | Vote | Commit
+type Batched = Prepare | Promise | Accept | Vote | Commit
 
 
 class Batch(Struct, frozen=True, array_like=True, tag=16):
@@ -394,7 +394,7 @@ class Packed(Struct, frozen=True, array_like=True, tag=20):
     data: bytes
 
 
-QuorumMessage: TypeAlias = (
+type QuorumMessage = (
     Prepare | Promise | Accept | Vote | Nack | Commit | Reject | Fetch | InventoryRequest | Inventory | VoterStatus
     | StateTransferRequest | StateTransferPage | Scan | ScanPage | Batch | Ping | Pong | Chosen | Packed
 )  # fmt: skip

@@ -1,7 +1,6 @@
 """Journal records. A record is applied in the same way when it is written and when it is replayed."""
 
 from collections.abc import Iterable
-from typing import TypeAlias
 
 import msgspec
 from msgspec import Struct, structs
@@ -131,7 +130,7 @@ class Checkpoint(Struct, frozen=True, array_like=True, tag=9):
     token: int = 0
 
 
-SingleRecord: TypeAlias = Decision | ConfigRecord | Promised | Voted | Refused | ManualVote | Rebased
+type SingleRecord = Decision | ConfigRecord | Promised | Voted | Refused | ManualVote | Rebased
 
 
 class RecordBatch(Struct, frozen=True, array_like=True, tag=10):
@@ -141,7 +140,7 @@ class RecordBatch(Struct, frozen=True, array_like=True, tag=10):
     token: int = 0
 
 
-Record: TypeAlias = SingleRecord | Checkpoint | RecordBatch
+type Record = SingleRecord | Checkpoint | RecordBatch
 
 encode = msgspec.msgpack.Encoder().encode
 _decoder: msgspec.msgpack.Decoder[Record] = msgspec.msgpack.Decoder(Record)

@@ -1,6 +1,6 @@
 """Raft's wire messages, all sent by stream. They are positional; fields may only be appended, with defaults."""
 
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -175,7 +175,7 @@ class Packed(Struct, frozen=True, array_like=True, tag=13):
     data: bytes
 
 
-RaftMessage: TypeAlias = (
+type RaftMessage = (
     AppendEntries
     | AppendEntriesResponse
     | RequestVote

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address, ip_network
-from typing import Any, TypeAlias, get_args
+from typing import Any, get_args
 
 import anyio
 from anyio.abc import SocketAttribute, SocketListener, SocketStream, TaskGroup, TaskStatus
@@ -34,7 +34,7 @@ BIND_ATTEMPTS = 20
 RECEIVE_BUFFER_BYTES = 1024 * 1024
 ANCILLARY_BYTES = 64
 
-Ancillary: TypeAlias = list[tuple[int, int, bytes]]
+type Ancillary = list[tuple[int, int, bytes]]
 
 
 async def serve(

@@ -37,7 +37,7 @@ class GatewayApi:
             self.access.node.add_check("gateway", check or (lambda _: Check("healthy", {"listening": ""})))
 
     @cached_property
-    def tunnels(self) -> "Tunnels":
+    def tunnels(self) -> Tunnels:
         """The ends of tunnels at this node."""
         from mpreg_gateway.tunnels.tunnels import Tunnels
 

@@ -50,7 +50,7 @@ class Call(Struct, eq=False):
     timeout_ns: int
     patience_ns: int
     is_repeatable: bool
-    unreported: dict["Call", None]
+    unreported: dict[Call, None]
     at_node: ProxiedRequest
     options: GatewayOptions
     """Those of the gateway, with the timeouts of the instance."""

@@ -97,7 +97,7 @@ def _has_peers(config: NodeConfig, records: Mapping[str, tuple[bytes, ...]]) -> 
     return bool(is_configured or decode_remembered(records.get(NODE_JOURNAL, ())).has_peers)
 
 
-def seals_of(config: NodeConfig) -> "DatagramCipher | None":
+def seals_of(config: NodeConfig) -> DatagramCipher | None:
     """Return the configured AEAD cipher of datagrams, or None if the federation has no keys."""
     security = config.security
     if not security.gossip_keys:

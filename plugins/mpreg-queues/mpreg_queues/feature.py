@@ -6,7 +6,7 @@ forwarded to the hub above.
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import MsgspecError
 
@@ -61,7 +61,7 @@ from mpreg_queues.waiters import Consumer, Reply
 PARENT_TIMEOUT_NS = 8 * NS_PER_S
 """Time limit of a forwarded call, in addition to its `extra_time_s`."""
 
-KeyVersions: TypeAlias = tuple[tuple[FullKey, bytes], ...]
+type KeyVersions = tuple[tuple[FullKey, bytes], ...]
 """Replicated keys as gossip carries them."""
 
 

@@ -9,7 +9,6 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 from itertools import islice
-from typing import TypeAlias
 
 from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, PLACES_MAX, JobId, NewJob
 from mpreg_core import NS_PER_MS
@@ -17,7 +16,7 @@ from mpreg_queues.deduplication import FORMER_MIN, DeduplicationIndex
 from mpreg_queues.records import DeliveryState, DeliveryStates, Page, dead_letter_id, size_of, total_size
 from mpreg_queues.slot import PageSlot
 
-JobRef: TypeAlias = tuple[int, int, int]
+type JobRef = tuple[int, int, int]
 """Page number, slot number and position of a job. The oldest job sorts first."""
 
 SLOT_CHOICES = 8

@@ -6,7 +6,7 @@ jobs that there ever were. The structs are positional: only append fields.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -36,7 +36,7 @@ class Origin(NamedTuple):
     topic: str = ""
 
 
-Origins: TypeAlias = Mapping[int, Origin]
+type Origins = Mapping[int, Origin]
 """By job id."""
 
 NO_ORIGIN = Origin()

@@ -1,7 +1,6 @@
 """Callers that wait for a decision about jobs, and the proposals that they wait for."""
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from msgspec import Struct, field
 
@@ -10,7 +9,7 @@ from mpreg_core import MpregError
 from mpreg_queues.records import DeliveryState, Job
 from mpreg_queues.slot import PageSlot
 
-Reply: TypeAlias = Callable[[Answer | MpregError], None]
+type Reply = Callable[[Answer | MpregError], None]
 
 
 def ignore(_: object) -> None:

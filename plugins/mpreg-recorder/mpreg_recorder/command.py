@@ -32,11 +32,11 @@ NAMED_MAX = 5
 class Run(NamedTuple):
     """A replay that has stopped at an event or at the end, and its observers. `rest` are the remaining steps."""
 
-    replay: "Replay"
-    search: "EventSearch"
-    reachability: "Reachability"
-    picture: "ReportView"
-    rest: "Iterator[Step]"
+    replay: Replay
+    search: EventSearch
+    reachability: Reachability
+    picture: ReportView
+    rest: Iterator[Step]
 
 
 class Requested(NamedTuple):
@@ -159,7 +159,7 @@ def _analyze(files: list[str], requested: Requested) -> dict[str, Any]:
 
 
 def _replay_into(
-    results: dict[str, Any], recording: "Recording", file: str, requested: Requested, *, is_only_file: bool
+    results: dict[str, Any], recording: Recording, file: str, requested: Requested, *, is_only_file: bool
 ) -> None:
     """Replay one recording, and add the results to those of `_analyze`."""
     run = _run(recording, requested.until, collects=bool(requested.detector or requested.report))
@@ -175,7 +175,7 @@ def _replay_into(
         found["later"] = _lines(recording, run.search.later(run.rest))
 
 
-def _without_replay(recording: "Recording") -> dict[str, Any]:
+def _without_replay(recording: Recording) -> dict[str, Any]:
     """Return the result for one file as far as it is known before a replay. `same` is None until there was one."""
     head = recording.head
     return {
@@ -196,7 +196,7 @@ def _without_replay(recording: "Recording") -> dict[str, Any]:
     }
 
 
-def _not_replayed(recording: "Recording", file: str, requested: Requested) -> dict[str, Any]:
+def _not_replayed(recording: Recording, file: str, requested: Requested) -> dict[str, Any]:
     """Return the contents of a recording that this release cannot replay, and name the release that can."""
     from mpreg_recorder.contents import contents_of
     from mpreg_recorder.recording import BadRecordingError
@@ -212,7 +212,7 @@ def _not_replayed(recording: "Recording", file: str, requested: Requested) -> di
         fail(f"{file}: {error.message}")
 
 
-def _found(recording: "Recording", run: Run, route: str, detector: str) -> dict[str, Any]:
+def _found(recording: Recording, run: Run, route: str, detector: str) -> dict[str, Any]:
     """Return the result of the replay of one file."""
     replay, search = run.replay, run.search
     return _without_replay(recording) | {
@@ -225,7 +225,7 @@ def _found(recording: "Recording", run: Run, route: str, detector: str) -> dict[
     }
 
 
-def _read(file: str) -> "Recording":
+def _read(file: str) -> Recording:
     from mpreg_recorder.recording import BadRecordingError, lines_in, read
 
     try:
@@ -238,7 +238,7 @@ def _read(file: str) -> "Recording":
         fail(f"{file}: {error.message}")
 
 
-def _warn_of_other_code(recording: "Recording") -> bool:
+def _warn_of_other_code(recording: Recording) -> bool:
     """Name the modules whose code differs from the node's. Return True if there are any."""
     if differing := recording.differing():
         release = recording.head.exact_release
@@ -249,7 +249,7 @@ def _warn_of_other_code(recording: "Recording") -> bool:
     return bool(differing)
 
 
-def _wanted(plugins: str, to_test: str, until: str) -> "tuple[str, Path | None]":
+def _wanted(plugins: str, to_test: str, until: str) -> tuple[str, Path | None]:
     """Check the options. Return the name of the other detector, and the path of the test."""
     from mpreg_core import MpregError
     from mpreg_recorder.comparison import detector_of
@@ -261,13 +261,13 @@ def _wanted(plugins: str, to_test: str, until: str) -> "tuple[str, Path | None]"
         fail(str(error), USAGE)
 
 
-def _test_content(recording: "Recording", file: str, until: str, search: "EventSearch") -> dict[str, Any]:
+def _test_content(recording: Recording, file: str, until: str, search: EventSearch) -> dict[str, Any]:
     from mpreg_recorder.incident import content_of
 
     return content_of(file, recording.head.node, until, search, partial(_time, recording))
 
 
-def _write_test(made: dict[str, Any], until: str, path: "Path") -> None:
+def _write_test(made: dict[str, Any], until: str, path: Path) -> None:
     from mpreg_recorder.incident import write_test
 
     try:
@@ -277,7 +277,7 @@ def _write_test(made: dict[str, Any], until: str, path: "Path") -> None:
     say(f"mpreg: run `pytest {path}`; {path.with_suffix('.rec')} beside it contains secrets of the node")
 
 
-def _redact(recording: "Recording", secret: bytes, file: str) -> dict[str, Any]:
+def _redact(recording: Recording, secret: bytes, file: str) -> dict[str, Any]:
     from mpreg_recorder.redaction import redact
 
     try:
@@ -321,13 +321,13 @@ def _write_report(picture: tuple[dict[str, Any], str], folder: str) -> None:
     say(f"mpreg: the report is in {path}")
 
 
-def _compared(recording: "Recording", run: Run, name: str) -> list[dict[str, Any]]:
+def _compared(recording: Recording, run: Run, name: str) -> list[dict[str, Any]]:
     from mpreg_recorder.comparison import as_json, compare
 
     return [as_json(each, partial(_time, recording)) for each in compare(run.replay.core, run.reachability, name)]
 
 
-def _run(recording: "Recording", until: str, *, collects: bool) -> Run:
+def _run(recording: Recording, until: str, *, collects: bool) -> Run:
     """Replay up to the event. `collects`: also gather what a comparison or a report needs."""
     from mpreg_recorder.allowlist import NotAllowedError
     from mpreg_recorder.incident import search_for, seek
@@ -345,7 +345,7 @@ def _run(recording: "Recording", until: str, *, collects: bool) -> Run:
         ReportView(replay.core),
     )
 
-    def observe(step: "Step") -> None:
+    def observe(step: Step) -> None:
         if collects:
             reachability.observe(step)
             picture.observe(step)
@@ -358,7 +358,7 @@ def _run(recording: "Recording", until: str, *, collects: bool) -> Run:
     return Run(replay, search, reachability, picture, rest)
 
 
-def _route(replay: "Replay", target: str) -> dict[str, Any]:
+def _route(replay: Replay, target: str) -> dict[str, Any]:
     from msgspec import to_builtins
 
     from mpreg_core import MpregError
@@ -371,12 +371,12 @@ def _route(replay: "Replay", target: str) -> dict[str, Any]:
     return view
 
 
-def _time(recording: "Recording", at_ns: int) -> str:
+def _time(recording: Recording, at_ns: int) -> str:
     wall_s = (at_ns + recording.head.wall_offset_ns) / 1e9
     return datetime.fromtimestamp(wall_s, UTC).isoformat(timespec="milliseconds")
 
 
-def _lines(recording: "Recording", lines: "list[Line]") -> list[dict[str, str]]:
+def _lines(recording: Recording, lines: list[Line]) -> list[dict[str, str]]:
     return [{"at": _time(recording, line.at_ns) if line.at_ns else "", "says": line.says} for line in lines]
 
 
@@ -406,7 +406,7 @@ def _print(text: str) -> None:
     print(text)
 
 
-def _lines_of(found: dict[str, Any], *, is_moment: bool) -> "Iterator[str]":
+def _lines_of(found: dict[str, Any], *, is_moment: bool) -> Iterator[str]:
     from mpreg_recorder.comparison import lines_of
 
     titles = {"events": "events", "why": "why", "later": "later events with the same words: add the time to --until"}

@@ -24,17 +24,17 @@ CLOCK_STEPS_S = (3, 90, 3_600, 2 * 86_400, 400 * 86_400)
 # processes
 
 
-def _crashed(trouble: Trouble, step: "Step", host: Host, what: str) -> Script:
+def _crashed(trouble: Trouble, step: Step, host: Host, what: str) -> Script:
     host.kill()
     yield from trouble.lasting(step, host, what, host.start, is_fatal=not host.is_stopping)
 
 
-def crash(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def crash(trouble: Trouble, step: Step, rng: Random) -> Script:
     if (host := trouble.host(rng)).is_alive:
         yield from _crashed(trouble, step, host, "crashes")
 
 
-def power_cut(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def power_cut(trouble: Trouble, step: Step, rng: Random) -> Script:
     """No connection is closed, and the monotonic clock begins anew."""
     if (host := trouble.host(rng)).is_alive:
         host.machine.is_up = False
@@ -43,7 +43,7 @@ def power_cut(trouble: Trouble, step: "Step", rng: Random) -> Script:
         yield from _crashed(trouble, step, host, "loses power")
 
 
-def blackout(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def blackout(trouble: Trouble, step: Step, rng: Random) -> Script:
     """All hubs crash, and return in any order."""
     down = []
     for hub in trouble.federation.hubs:
@@ -55,17 +55,17 @@ def blackout(trouble: Trouble, step: "Step", rng: Random) -> Script:
         trouble.end(disturbance)
 
 
-def _paused(trouble: Trouble, step: "Step", host: Host) -> Script:
+def _paused(trouble: Trouble, step: Step, host: Host) -> Script:
     if host.is_alive and not host.process.is_paused:
         host.process.pause()
         yield from trouble.lasting(step, host, "is paused", host.process.resume)
 
 
-def pause(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def pause(trouble: Trouble, step: Step, rng: Random) -> Script:
     yield from _paused(trouble, step, trouble.host(rng))
 
 
-def pause_at_change(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def pause_at_change(trouble: Trouble, step: Step, rng: Random) -> Script:
     """Each time that the voters change, a hub may pause. Few random times fall into so short a window."""
     federation = trouble.federation
     while True:
@@ -80,14 +80,14 @@ def pause_at_change(trouble: Trouble, step: "Step", rng: Random) -> Script:
 # the network
 
 
-def _blocked(trouble: Trouble, step: "Step", host: Host, what: str, pairs: list[tuple[Host, Host]]) -> Script:
+def _blocked(trouble: Trouble, step: Step, host: Host, what: str, pairs: list[tuple[Host, Host]]) -> Script:
     network, ways = trouble.federation.world.network, [(a.machine.name, b.machine.name) for a, b in pairs]
     for way in ways:
         network.block(*way)
     yield from trouble.lasting(step, host, what, lambda: [network.unblock(*way) for way in ways])
 
 
-def partition(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def partition(trouble: Trouble, step: Step, rng: Random) -> Script:
     """A host is cut off from all others, or only from some of them."""
     host, share = trouble.host(rng), rng.choice((0.5, 1, 1))
     pool = trouble.federation.hubs if rng.random() < 0.5 else trouble.federation.hosts
@@ -96,14 +96,14 @@ def partition(trouble: Trouble, step: "Step", rng: Random) -> Script:
     yield from _blocked(trouble, step, host, f"is cut off from {[each.name for each in others]}", pairs)
 
 
-def one_way(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def one_way(trouble: Trouble, step: Step, rng: Random) -> Script:
     host, is_deaf, share = trouble.host(rng), rng.random() < 0.5, rng.choice((0.5, 1))
     others = [other for other in trouble.federation.hubs if other is not host and rng.random() < share]
     what = f"{'does not hear' if is_deaf else 'is not heard by'} {[each.name for each in others]}"
     yield from _blocked(trouble, step, host, what, [(other, host) if is_deaf else (host, other) for other in others])
 
 
-def reset(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def reset(trouble: Trouble, step: Step, rng: Random) -> Script:
     """Connections break again and again, as behind a proxy that restarts."""
     host = trouble.host(rng)
     for _ in range(rng.randint(1, 8)):
@@ -114,7 +114,7 @@ def reset(trouble: Trouble, step: "Step", rng: Random) -> Script:
         yield log_uniform(rng, 0.05, 2)
 
 
-def silent_drop(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def silent_drop(trouble: Trouble, step: Step, rng: Random) -> Script:
     """A firewall forgets open connections. New ones pass."""
     federation, host = trouble.federation, trouble.host(rng)
     for end in federation.internet.ends_at(host.machine):
@@ -125,13 +125,13 @@ def silent_drop(trouble: Trouble, step: "Step", rng: Random) -> Script:
     yield 0
 
 
-def slow_link(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def slow_link(trouble: Trouble, step: Step, rng: Random) -> Script:
     hub, slow = trouble.hub(rng), trouble.federation.world.network.slow
     link = slow[hub.machine.name] = Link(rng.choice((0, 0.1, 0.3)), log_uniform(rng, 0.02, 1.5))
     yield from trouble.lasting(step, hub, f"has {link}", lambda: slow.pop(hub.machine.name, None))
 
 
-def thin_link(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def thin_link(trouble: Trouble, step: Step, rng: Random) -> Script:
     hub, limit, mbit_s = trouble.hub(rng), trouble.federation.limit, log_uniform(rng, 0.5, 10)
     limit(hub, mbit_s * MBIT_S)
     yield from trouble.lasting(step, hub, f"has a link of {mbit_s:.1f} Mbit/s", lambda: limit(hub, inf))
@@ -140,7 +140,7 @@ def thin_link(trouble: Trouble, step: "Step", rng: Random) -> Script:
 # clocks and disks
 
 
-def wrong_clock(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def wrong_clock(trouble: Trouble, step: Step, rng: Random) -> Script:
     host, step_s = trouble.host(rng), rng.choice((-1, 1)) * rng.choice(CLOCK_STEPS_S)
     machine, trouble.wrong_clocks = host.machine, True
 
@@ -151,14 +151,14 @@ def wrong_clock(trouble: Trouble, step: "Step", rng: Random) -> Script:
     yield from trouble.lasting(step, host, f"has its clock set by {step_s} s", lambda: set_by(-step_s))
 
 
-def slow_disk(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def slow_disk(trouble: Trouble, step: Step, rng: Random) -> Script:
     hub, usual_s = trouble.hub(rng), trouble.federation.plan.sync_s
     hub.machine.sync_s = log_uniform(rng, 0.05, 2)
     what = f"syncs in {hub.machine.sync_s:.2f} s"
     yield from trouble.lasting(step, hub, what, lambda: setattr(hub.machine, "sync_s", usual_s))
 
 
-def slow_disks(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def slow_disks(trouble: Trouble, step: Step, rng: Random) -> Script:
     """All voters share a storage system, which becomes slow for a while."""
     sync_s, slowed = log_uniform(rng, 0.05, 2), []
     for hub in trouble.federation.deciders:
@@ -179,24 +179,24 @@ def shorten(folder: Path, rng: Random) -> None:
             segment.write_bytes(kept.ljust(rng.choice((0, len(data))), b"\0"))
 
 
-def _damaged(trouble: Trouble, step: "Step", hub: NodeHost, what: str, damage: Callable[[], object]) -> Script:
+def _damaged(trouble: Trouble, step: Step, hub: NodeHost, what: str, damage: Callable[[], object]) -> Script:
     if hub.is_alive and trouble.take_disk(hub):
         hub.kill()
         damage()
         yield from _crashed(trouble, step, hub, f"crashes, and its disk {what}")
 
 
-def empty_disk(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def empty_disk(trouble: Trouble, step: Step, rng: Random) -> Script:
     hub = rng.choice(trouble.federation.deciders)
     yield from trouble.emptying(step, hub, _damaged(trouble, step, hub, "is empty", hub.wipe))
 
 
-def short_disk(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def short_disk(trouble: Trouble, step: Step, rng: Random) -> Script:
     hub = rng.choice(trouble.federation.deciders)
     yield from _damaged(trouble, step, hub, "is shortened", lambda: shorten(hub.folder, rng))
 
 
-def older_disk(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def older_disk(trouble: Trouble, step: Step, rng: Random) -> Script:
     """The machine goes back to a snapshot of its disk."""
     hub = rng.choice(trouble.federation.deciders)
 

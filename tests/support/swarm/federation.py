@@ -238,7 +238,7 @@ class Federation:
     hubs outside the layout, which get no faults and no programs.
     """
 
-    def __init__(self, plan: "Plan", folder: Path) -> None:
+    def __init__(self, plan: Plan, folder: Path) -> None:
         self.plan, self.folder = plan, folder
         self.world = World(plan.seed, Faults(loss=plan.loss))
         self.internet = Internet(self.world)
@@ -428,9 +428,7 @@ class Federation:
 
 
 @contextmanager
-def formed(
-    plan: "Plan", folder: Path, on_log: Callable[[LogRecord], None] = lambda record: None
-) -> Iterator[Federation]:
+def formed(plan: Plan, folder: Path, on_log: Callable[[LogRecord], None] = lambda record: None) -> Iterator[Federation]:
     """A federation whose hubs have started and met, for a test with a scenario of its own."""
     federation = Federation(plan, folder)
     with system.replaced(federation.internet, {}, on_log):

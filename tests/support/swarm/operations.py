@@ -25,7 +25,7 @@ SWAPS = {
 }
 
 
-def drain(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def drain(trouble: Trouble, step: Step, rng: Random) -> Script:
     if (hub := trouble.hub(rng)).is_running:
         process, node = hub.process, hub.api
         process.spawn(node.drain)
@@ -37,13 +37,13 @@ def _resume(process, node) -> None:
         process.spawn(node.resume)
 
 
-def restart(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def restart(trouble: Trouble, step: Step, rng: Random) -> Script:
     if (host := trouble.host(rng)).is_alive:
         host.stop()
         yield from trouble.lasting(step, host, "is stopped", host.start)
 
 
-def rolling_restart(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def rolling_restart(trouble: Trouble, step: Step, rng: Random) -> Script:
     """Restart each hub. The next one follows as soon as the last is ready, or is a voter for some other hub."""
     federation = trouble.federation
     for hub in rng.sample(federation.hubs, len(federation.hubs)):
@@ -60,7 +60,7 @@ def rolling_restart(trouble: Trouble, step: "Step", rng: Random) -> Script:
             yield log_uniform(rng, 0.01, 2)
 
 
-def _replaced(trouble: Trouble, step: "Step", rng: Random, hub: NodeHost, name: str) -> Script:
+def _replaced(trouble: Trouble, step: Step, rng: Random, hub: NodeHost, name: str) -> Script:
     """The hub is stopped or killed. Another one takes its address, with an empty disk."""
     if not hub.is_running or not trouble.take_disk(hub):
         return
@@ -81,12 +81,12 @@ def _replaced(trouble: Trouble, step: "Step", rng: Random, hub: NodeHost, name: 
     yield from trouble.lasting(step, hub, f"is to be replaced by {name}", start)
 
 
-def replace(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def replace(trouble: Trouble, step: Step, rng: Random) -> Script:
     hub = rng.choice(trouble.federation.deciders)
     yield from trouble.emptying(step, hub, _replaced(trouble, step, rng, hub, hub.name))
 
 
-def rename(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def rename(trouble: Trouble, step: Step, rng: Random) -> Script:
     """Replace a hub under a new name. No other hub names it as its parent."""
     federation = trouble.federation
     if hubs := [hub for hub in federation.deciders if all(each.parent is not hub for each in federation.hubs)]:
@@ -94,7 +94,7 @@ def rename(trouble: Trouble, step: "Step", rng: Random) -> Script:
         yield from _replaced(trouble, step, rng, hub, f"{hub.name}x")
 
 
-def force_leave(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def force_leave(trouble: Trouble, step: Step, rng: Random) -> Script:
     """Remove a hub as soon as another one calls it failed or left. It may be only cut off. It returns in the end."""
     federation = trouble.federation
     hub = rng.choice(federation.deciders)
@@ -114,7 +114,7 @@ def force_leave(trouble: Trouble, step: "Step", rng: Random) -> Script:
     trouble.note(f"{hub.name} forces {name} to leave")
 
 
-def swap(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def swap(trouble: Trouble, step: Step, rng: Random) -> Script:
     federation, family = trouble.federation, rng.choice(list(SWAPS))
     hub, strategy = rng.choice(federation.deciders), rng.choice(SWAPS[family])
 
@@ -128,7 +128,7 @@ def swap(trouble: Trouble, step: "Step", rng: Random) -> Script:
         yield from trouble.lasting(step, hub, f"swaps to {strategy}", lambda: None)
 
 
-def pods(trouble: Trouble, step: "Step", rng: Random) -> Script:
+def pods(trouble: Trouble, step: Step, rng: Random) -> Script:
     """Nodes come under ever new names, work a little, and are stopped or killed."""
     federation = trouble.federation
     for _ in range(rng.randint(4, 8) if federation.leaves else 0):

@@ -72,7 +72,7 @@ class Trouble:
             self._mended_s = self.federation.now_s
             disturbance.mend()
 
-    def lasting(self, step: "Step", victim: Host, what: str, mend: Callable[[], object], **how: bool) -> Script:
+    def lasting(self, step: Step, victim: Host, what: str, mend: Callable[[], object], **how: bool) -> Script:
         """A disturbance for the step's time."""
         disturbance = self.begin(victim, what, mend, **how)
         yield step.for_s
@@ -91,7 +91,7 @@ class Trouble:
         clients = [each for each in self.federation.clients if each.program is not None]
         return rng.choice(clients) if rng.random() < 0.2 else self.hub(rng)
 
-    def witnessed(self, step: "Step", script: Script) -> Script:
+    def witnessed(self, step: Step, script: Script) -> Script:
         """Play a loss that only the victim's peers can notice: they are up and connected, and the other steps wait."""
         federation = self.federation
         self.mend()
@@ -104,7 +104,7 @@ class Trouble:
         finally:
             self._only = None
 
-    def emptying(self, step: "Step", hub: NodeHost, script: Script) -> Script:
+    def emptying(self, step: Step, hub: NodeHost, script: Script) -> Script:
         """Play a script that empties a disk. Without `bootstrap_expect`, a pool's own hub relies on its peers then."""
         first, *others = self.federation.deciders
         bootstraps = hub is first and all(other.tier != "global" for other in others)
@@ -121,13 +121,13 @@ class Trouble:
     def may_lose_disk(self) -> bool:
         return self.damaged is None and len(self.federation.deciders) >= 3
 
-    def play(self, scripts: "list[tuple[Step, Callable[..., Script]]]", for_s: float) -> None:
+    def play(self, scripts: list[tuple[Step, Callable[..., Script]]], for_s: float) -> None:
         """Let the time of a round pass. Scripts end with it, and what they have broken stays."""
         world = self.federation.world
         self._round = this = object()
         self.damaged = None
 
-        def go_on(step: "Step", script: Script, condition: Callable[[], object] | None = None) -> None:
+        def go_on(step: Step, script: Script, condition: Callable[[], object] | None = None) -> None:
             if self._round is not this:
                 return
             if self._only not in (None, step) or (condition is not None and not condition()):

@@ -6,7 +6,7 @@ import socket
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
 import typer
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from mpreg_cli.common.credentials import Credentials
 
-Answer: TypeAlias = Any
+type Answer = Any
 """JSON as the API sent it."""
 
 API_URL = "http://127.0.0.1:8080"
@@ -81,7 +81,7 @@ class NodeHttp:
         self._credentials = self._source.current()
         self._client = self._new_client(self._credentials)
 
-    def _new_client(self, credentials: "Credentials") -> "httpx2.Client":
+    def _new_client(self, credentials: Credentials) -> httpx2.Client:
         import httpx2
 
         token, tls = credentials
@@ -142,7 +142,7 @@ class NodeHttp:
         on_open: Callable[[], None] = lambda: None,
         last_id: str = "",
         quiet_s: float = QUIET_S,
-    ) -> "Generator[httpx2.ServerSentEvent]":
+    ) -> Generator[httpx2.ServerSentEvent]:
         """The events of a stream after the one called `last_id`. Raises `Refused`, and `Unreachable` however it ends.
 
         `on_open` is called once the node streams; `quiet_s` is how long it may then send nothing.
@@ -188,7 +188,7 @@ class NodeHttp:
             return Renewed(f"{self.url}: the stream ended with the previous credentials; run the command again")
         return Refused(error_text(error))
 
-    def _answer(self, response: "httpx2.Response", also: Sequence[int]) -> Answer:
+    def _answer(self, response: httpx2.Response, also: Sequence[int]) -> Answer:
         if not (response.is_success or response.status_code in also):
             raise self._refusal(response)
         try:
@@ -196,7 +196,7 @@ class NodeHttp:
         except ValueError:
             raise self._odd(response) from None
 
-    def _refusal(self, response: "httpx2.Response") -> Exception:
+    def _refusal(self, response: httpx2.Response) -> Exception:
         if response.status_code in (401, 403):
             self._source.require_identity()
         try:
@@ -205,7 +205,7 @@ class NodeHttp:
         except ValueError, KeyError, TypeError:
             return self._odd(response)
 
-    def _odd(self, response: "httpx2.Response") -> Unreachable:
+    def _odd(self, response: httpx2.Response) -> Unreachable:
         kind = response.headers.get("content-type", "no content type")
         return Unreachable(
             f"{self.url}: expected the response of an mpreg node, got status {response.status_code} with {kind}; pass "

@@ -45,7 +45,7 @@ def write(answer: Any, draw: Draw, asked: Asked) -> None:
         print_drawn(drawn(draw, answer))
 
 
-def print_drawn(made: "RenderableType") -> None:
+def print_drawn(made: RenderableType) -> None:
     """Print a table or the like: no line ends in spaces, none is folded in a pipe, none is cut off."""
     terminal = console()
     with terminal.capture() as capture:
@@ -53,7 +53,7 @@ def print_drawn(made: "RenderableType") -> None:
     print("\n".join(line.rstrip() for line in capture.get().splitlines()))
 
 
-def console() -> "Console":
+def console() -> Console:
     """Return the console for tables. It detects when colours are not wanted."""
     from rich.console import Console
 
@@ -61,7 +61,7 @@ def console() -> "Console":
     return Console(file=sys.stdout, width=width, highlight=False, markup=False, emoji=False)
 
 
-def drawn(draw: Draw, answer: Any) -> "RenderableType":
+def drawn(draw: Draw, answer: Any) -> RenderableType:
     """Render a response with `draw`. Exit the program if the response lacks a field."""
     try:
         return draw(answer)

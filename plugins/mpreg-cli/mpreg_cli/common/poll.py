@@ -71,7 +71,7 @@ class Frame:
         """The result, and the time of day at which it was read."""
         self._fresh_until = inf
 
-    def replace(self, result: "RenderableType") -> None:
+    def replace(self, result: RenderableType) -> None:
         """Show a new result."""
         self._latest = result, clock(time.time())
         self._fresh_until = time.monotonic() + self._every_s + STALE_S
@@ -80,7 +80,7 @@ class Frame:
         """Stop showing the latest result: the node is unreachable."""
         self._fresh_until = -inf
 
-    def __rich__(self) -> "RenderableType":
+    def __rich__(self) -> RenderableType:
         from rich.text import Text
 
         if self._latest is None:

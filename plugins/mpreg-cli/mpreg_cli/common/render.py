@@ -20,7 +20,7 @@ _STYLES = {
 }
 
 
-def cell(value: object) -> "Text":
+def cell(value: object) -> Text:
     """A value in a table, coloured if it is a word of state; `-` for nothing."""
     from rich.text import Text
 
@@ -57,7 +57,7 @@ class Rows:
         self._columns = {name: [row[place] for row in cells] for place, name in enumerate(columns)}
         self._right, self._fold, self._drop = right, fold, drop
 
-    def __rich_console__(self, console: "Console", options: "ConsoleOptions") -> "RenderResult":
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         from rich.table import Table
         from rich.text import Text
 
@@ -78,7 +78,7 @@ class Rows:
         if dropped:
             yield Text(f"(too narrow for {', '.join(dropped)})", style="dim")
 
-    def _width(self, columns: "Mapping[str, Sequence[Text]]") -> int:
+    def _width(self, columns: Mapping[str, Sequence[Text]]) -> int:
         """The least width in which no id breaks."""
         total = 2 * (len(columns) - 1)
         for name, cells in columns.items():
@@ -87,7 +87,7 @@ class Rows:
         return total
 
 
-def facts(pairs: Mapping[str, object]) -> "Table":
+def facts(pairs: Mapping[str, object]) -> Table:
     """One thing's properties, a line each."""
     from rich.table import Table
     from rich.text import Text
@@ -100,7 +100,7 @@ def facts(pairs: Mapping[str, object]) -> "Table":
     return made
 
 
-def stack(*parts: "RenderableType") -> "RenderableType":
+def stack(*parts: RenderableType) -> RenderableType:
     """Parts below each other, an empty line between."""
     from rich.console import Group
 

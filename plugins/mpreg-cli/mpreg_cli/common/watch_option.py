@@ -23,7 +23,7 @@ WatchOption = Annotated[
 class WatchCommand(VerbCommand):
     """A command with a `WatchOption`."""
 
-    def parse_args(self, ctx: "Context", args: list[str]) -> list[str]:
+    def parse_args(self, ctx: Context, args: list[str]) -> list[str]:
         """Put the default interval where none follows."""
         return super().parse_args(ctx, with_interval(args))
 

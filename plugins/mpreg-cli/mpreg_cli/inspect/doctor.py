@@ -58,7 +58,7 @@ def _fetch(node: NodeHttp) -> Answer:
     return node.get("/api/doctor") | {"tolerance": node.get("/api/doctor/tolerance")}
 
 
-def draw(answer: Answer) -> "RenderableType":
+def draw(answer: Answer) -> RenderableType:
     """The causes, and then the failure tolerance."""
     return stack(draw_causes(answer), draw_tolerance(answer["tolerance"], is_critical=_is_critical(answer)))
 
@@ -67,7 +67,7 @@ def _is_critical(answer: Answer) -> bool:
     return any(each["severity"] == "critical" for each in answer["findings"])
 
 
-def draw_tolerance(answer: Answer, *, is_critical: bool = False) -> "RenderableType":
+def draw_tolerance(answer: Answer, *, is_critical: bool = False) -> RenderableType:
     """The failures that are tolerated, and a line for each loss. The losses leave out what has failed already."""
     from rich.text import Text
 
@@ -91,7 +91,7 @@ def _listed(names: list[str]) -> str:
     return ", ".join(names[:NAMED_MAX]) + (f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else "")
 
 
-def draw_causes(answer: Answer) -> "RenderableType":
+def draw_causes(answer: Answer) -> RenderableType:
     """A paragraph for each cause. If there are many, the first line names the dead nodes: it is always in sight."""
     from rich.text import Text
 
@@ -105,7 +105,7 @@ def draw_causes(answer: Answer) -> "RenderableType":
     return stack(*([Text(head, style="bold")] if len(findings) >= MANY else []), *paragraphs)
 
 
-def _paragraph(findings: list[Answer]) -> "Table":
+def _paragraph(findings: list[Answer]) -> Table:
     """Render findings of one kind: each with its start, then their common effect and advice."""
     from rich.table import Table
     from rich.text import Text

@@ -28,7 +28,7 @@ def command(
     raise SystemExit(NO if answer["status"] in ("unhealthy", "draining") else DONE)
 
 
-def draw(answer: Answer) -> "RenderableType":
+def draw(answer: Answer) -> RenderableType:
     """The verdict, then a row per check."""
     checks = Rows(
         ("CHECK", "STATUS", "DETAILS"),

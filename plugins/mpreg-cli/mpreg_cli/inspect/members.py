@@ -53,7 +53,7 @@ def having(status: str | None, members: Iterable[Answer]) -> list[Answer]:
     return [member for member in members if status in (None, member["status"], standing(member))]
 
 
-def draw(answer: Answer) -> "RenderableType":
+def draw(answer: Answer) -> RenderableType:
     """A row per member and pool; `for` is how long it has had its status."""
     if not answer["members"]:
         return NOBODY
@@ -95,7 +95,7 @@ def everybody(seen: Sequence[Answer], pool: str | None, status: str | None) -> A
     return {"members": having(status, members), "unlisted": sum(each.get("unlisted", 0) for each in pools)}
 
 
-def draw_federation(answer: Answer) -> "RenderableType":
+def draw_federation(answer: Answer) -> RenderableType:
     """A row per member and pool. `seen` is the age of the report."""
     if not answer["members"]:
         return "no such member in the federation, as far as this node knows"

@@ -45,7 +45,7 @@ def command(
     show(lambda node: node.get("/api/routes", to=target, policy=policy), draw, asked)
 
 
-def draw(answer: Answer) -> "Table":
+def draw(answer: Answer) -> Table:
     """Render a route. Without a shortcut, each hop decides the next one, so the path ends at the next hop."""
     rows = {
         "to": answer["to"],

@@ -28,7 +28,7 @@ def command(
     show(lambda node: node.get("/api/status"), draw, Asked(api, token, output, watch))
 
 
-def draw(answer: Answer) -> "RenderableType":
+def draw(answer: Answer) -> RenderableType:
     """The node's facts, then a row per pool."""
     node, pools = answer["node"], answer["pools"]
     behind = [

@@ -110,7 +110,7 @@ class Picture:
         unknown = {"status": "unknown", "since": answer["at"], "draining": False}
         self.nodes = [each | unknown for each in answer["nodes"]] if is_stale else answer["nodes"]
 
-    def __rich_console__(self, console: "Console", options: "ConsoleOptions") -> "RenderResult":
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
         height = options.height or sys.maxsize  # in a pipe, there is room for all
         summary = self._unreachable() if self.is_stale else chain(self._requests(), self._findings(height // 3))
         above = [*self._head(), *summary]
@@ -118,14 +118,14 @@ class Picture:
             line.no_wrap, line.overflow = True, "ellipsis"
             yield line
 
-    def _head(self) -> "Iterator[Text]":
+    def _head(self) -> Iterator[Text]:
         from rich.text import Text
 
         answer = self.answer
         seen = f", as {clean(answer['node'])} {'saw' if self.is_stale else 'sees'} it at {clock(answer['at'])}: "
         yield Text.assemble((clean(answer["federation"]), "bold"), seen, _tally(self.nodes))
 
-    def _unreachable(self) -> "Iterator[Text]":
+    def _unreachable(self) -> Iterator[Text]:
         from rich.text import Text
 
         yield Text()
@@ -133,7 +133,7 @@ class Picture:
         yield Text(f"{node} is unreachable: no response for {age(at)}; retrying", style="bold red")
         yield Text("The state of the federation is unknown. Try another node with --api.")
 
-    def _requests(self) -> "Iterator[Text]":
+    def _requests(self) -> Iterator[Text]:
         from rich.text import Text
 
         told = self.answer["requests"]
@@ -152,7 +152,7 @@ class Picture:
         bars = "".join(_BARS[ceil((len(_BARS) - 1) * each / most)] for each in ended)
         yield Text.assemble((bars, "cyan"), f" {len(ended) * step / 60:.0f} minutes")
 
-    def _findings(self, room: int) -> "Iterator[Text]":
+    def _findings(self, room: int) -> Iterator[Text]:
         from rich.text import Text
 
         findings: Sequence[Answer] = self.answer["findings"]
@@ -168,7 +168,7 @@ class Picture:
         if len(shown) < len(findings):
             yield Text(f"and {len(findings) - len(shown)} more; `mpreg doctor` shows all, and what to do", style="dim")
 
-    def _nodes(self, room: int) -> "Iterator[Text]":
+    def _nodes(self, room: int) -> Iterator[Text]:
         from rich.text import Text
 
         def order(node: Answer) -> tuple[int, int, str]:
@@ -191,7 +191,7 @@ class Picture:
             yield Text.assemble("and ", _tally(nodes[len(shown) - 1 :]))
 
 
-def _tally(nodes: Sequence[Answer]) -> "Text":
+def _tally(nodes: Sequence[Answer]) -> Text:
     """Count the nodes by status, the worst first."""
     from rich.text import Text
 

@@ -39,7 +39,7 @@ def read(node: NodeHttp) -> Answer:
     return {**known, "federation": pools}
 
 
-def draw(answer: Answer) -> "Tree":
+def draw(answer: Answer) -> Tree:
     """The tree by parents. A node whose parent is not known here hangs from the top, higher tiers first."""
     from rich.tree import Tree
 
@@ -80,7 +80,7 @@ def draw(answer: Answer) -> "Tree":
     return tree
 
 
-def _node(node: Answer, rtt_ms: float | None, children: int, instances: int) -> "Text":
+def _node(node: Answer, rtt_ms: float | None, children: int, instances: int) -> Text:
     """Render a node. A hub's summary has only the counts of its subtree, and the failed nodes."""
     label = cell(node["id"])
     label.stylize("bold")
@@ -106,7 +106,7 @@ def _is_node(instance: Answer) -> bool:
     return bool(instance["id"] == instance.get("node"))
 
 
-def _instance(instance: Answer) -> "Text":
+def _instance(instance: Answer) -> Text:
     services = clean(", ".join(instance["services"]))
     if _is_node(instance):
         return cell(f"serves {services}")

@@ -56,7 +56,7 @@ def highest(node: NodeHttp) -> str:
     return min(pools, key=lambda pool: TIERS.index(pool.partition(":")[0]), default="global")
 
 
-def draw(copy: Answer) -> "RenderableType":
+def draw(copy: Answer) -> RenderableType:
     """Render a summary of the backup."""
     jobs = {"jobs": copy["jobs"]} if copy["jobs"] else {}
     more = {name: copy[name] for name in ("taken", "sha256")}

@@ -26,7 +26,7 @@ def command(
     show(lambda node: node.get("/api/config/settings"), draw, Asked(api, token, output, watch))
 
 
-def draw(answer: Answer) -> "RenderableType":
+def draw(answer: Answer) -> RenderableType:
     """A row for each key."""
     rows = ((each["key"], shown(each["value"]), _source(each)) for each in answer["settings"])
     return Rows(("KEY", "VALUE", "FROM"), rows, fold=("VALUE", "FROM"))

@@ -41,7 +41,7 @@ def command(
         fail(f"drain incomplete: nothing took over {clean(in_words(answer['left']))}; `mpreg shutdown` stops the node")
 
 
-def draw(answer: Answer) -> "RenderableType":
+def draw(answer: Answer) -> RenderableType:
     """The node's state, and what is left if that was waited for."""
     left = {"remaining": in_words(answer["left"]) or "nothing"} if "left" in answer else {}
     return facts({"state": answer["state"], **left})

@@ -37,6 +37,6 @@ def command(
         fail(clean(f"{node} has left, but is still a voter of {', '.join(pools)}; {do}"))
 
 
-def draw(answer: Answer) -> "RenderableType":
+def draw(answer: Answer) -> RenderableType:
     """The voters of each pool."""
     return Rows(("POOL", "VOTERS"), [(pool, ", ".join(voters)) for pool, voters in answer["voters"].items()])

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from mpreg_core import Family, Member, Plane
     from mpreg_node.security.datagram_cipher import DatagramCipher
 
-FAMILY_OF: "dict[Plane, Family]" = {
+FAMILY_OF: dict[Plane, Family] = {
     "gossip": "gossip",
     "membership": "failure_detector",
     "consensus": "consensus",
@@ -150,7 +150,7 @@ def reach(host: str, port: int, timeout_s: float) -> dict[str, object]:
 
 def ask_secured(
     host: str, port: int, files: Files, timeout_s: float, token: int
-) -> "tuple[str | None, Member | None, str]":
+) -> tuple[str | None, Member | None, str]:
     """The version of TLS, and the node if it answers with this certificate, else why not."""
     from mpreg_client.connection.remedies import explain
     from mpreg_core import ConfigError
@@ -191,7 +191,7 @@ def _own_context(files: Files) -> ssl.SSLContext | None:
     return certificates.outgoing() if certificates is not None else None
 
 
-def _own_seals(config: str | None) -> "DatagramCipher | None":
+def _own_seals(config: str | None) -> DatagramCipher | None:
     from mpreg_cli.operate.security.config_in_force import load_in_force
     from mpreg_core import ConfigError
     from mpreg_node.assembly import seals_of
@@ -218,7 +218,7 @@ def _context_of(files: Files) -> ssl.SSLContext:
     return context
 
 
-def ask(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float, token: int) -> "Member":
+def ask(host: str, port: int, context: ssl.SSLContext | None, timeout_s: float, token: int) -> Member:
     """Ask which node listens at a port. Raises `Ended` if the answer is none, or none comes."""
     from mpreg_core import Framer, ProtocolError, one_batch
     from mpreg_core.sockets import reason_of
@@ -268,7 +268,7 @@ def carries_large_packets(host: str, port: int, context: ssl.SSLContext | None, 
     return True
 
 
-def draw(answer: Answer) -> "RenderableType":
+def draw(answer: Answer) -> RenderableType:
     """The node's facts, then a row per plane."""
     node = answer["node"] or {}
     about = {

@@ -104,7 +104,7 @@ def _lowest(node: NodeHttp) -> str:
     return max(pools, key=lambda pool: TIERS.index(pool.partition(":")[0]), default="global")
 
 
-def draw(collected: Answer) -> "RenderableType":
+def draw(collected: Answer) -> RenderableType:
     """The size of each file, and why some are missing."""
     sizes = {name: f"{size:,} bytes" for name, size in collected["saved"].items()}
     return facts({**sizes, **{name: f"no recording: {why}" for name, why in collected["missing"].items()}})

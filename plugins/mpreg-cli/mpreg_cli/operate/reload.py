@@ -23,7 +23,7 @@ def command(api: ApiOption = API_URL, token: TokenOption = "", output: OutputOpt
     show(lambda node: node.call("POST", "/admin/reload"), draw, Asked(api, token, output))
 
 
-def draw(answer: Answer) -> "RenderableType":
+def draw(answer: Answer) -> RenderableType:
     """Render the changed keys, then a row for each key that needs a restart."""
     changed = facts({"changed": answer["changed"] or "nothing"})
     if not answer["waiting"]:

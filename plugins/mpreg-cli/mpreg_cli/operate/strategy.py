@@ -125,7 +125,7 @@ def _read(file: Path) -> Answer:
     return data
 
 
-def draw(answer: Answer) -> "RenderableType":
+def draw(answer: Answer) -> RenderableType:
     """Render the strategies that the pool runs, or could run."""
     can = "runs it" if answer["done"] else "can run it; nothing was changed"
     told = {answer["family"]: answer["strategy"], "pool": f"{answer['pool']} {can}", "members": answer["members"]}
@@ -148,7 +148,7 @@ def draw_shadow(answer: Answer) -> Rows:
     )  # fmt: skip
 
 
-def draw_all(answer: Answer) -> "RenderableType":
+def draw_all(answer: Answer) -> RenderableType:
     """A row for each family in each pool. If services differ in their balancers, a row for each of those, too."""
     pools = Rows(
         ("POOL", "FAMILY", "STRATEGY", "BESIDE", "CONFIGURED", "EPOCH"),

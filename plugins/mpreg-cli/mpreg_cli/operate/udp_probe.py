@@ -14,17 +14,15 @@ DATAGRAM_BYTES = 2048
 
 
 def udp_answers(
-    host: str, member: "Member", token: int, seals: "DatagramCipher | None", timeout_s: float
-) -> "dict[Plane, bool]":
+    host: str, member: Member, token: int, seals: DatagramCipher | None, timeout_s: float
+) -> dict[Plane, bool]:
     """Whether each port answers. The node knows `token` from a question by TCP."""
     from mpreg_node.features.probes.messages import UDP_PLANES
 
     return {plane: _answers(host, member.address.port(plane), plane, token, seals, timeout_s) for plane in UDP_PLANES}
 
 
-def _answers(
-    host: str, port: int, plane: "Plane", token: int, seals: "DatagramCipher | None", timeout_s: float
-) -> bool:
+def _answers(host: str, port: int, plane: Plane, token: int, seals: DatagramCipher | None, timeout_s: float) -> bool:
     """Each address of a name is tried. The answer may come from another address of the node."""
     from mpreg_node.features.probes.messages import probe_frame
 
@@ -38,9 +36,7 @@ def _answers(
     return False
 
 
-def _is_acknowledged(
-    own: socket.socket, plane: "Plane", token: int, seals: "DatagramCipher | None", end_s: float
-) -> bool:
+def _is_acknowledged(own: socket.socket, plane: Plane, token: int, seals: DatagramCipher | None, end_s: float) -> bool:
     """With keys, the two first prove their sessions to each other."""
     from mpreg_core import ProtocolError
     from mpreg_node.features.probes.messages import is_probe_ack

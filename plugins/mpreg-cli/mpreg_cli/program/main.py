@@ -33,7 +33,7 @@ class MainGroup(Group):
         super().__init__(**attrs)
         self.commands = {spec.name: LazyCommand.of(spec) for spec in COMMANDS}
 
-    def format_commands(self, ctx: "Context", formatter: "HelpFormatter") -> None:
+    def format_commands(self, ctx: Context, formatter: HelpFormatter) -> None:
         """The commands by section."""
         sections: dict[str, list[tuple[str, str]]] = {}
         for name in self.list_commands(ctx):

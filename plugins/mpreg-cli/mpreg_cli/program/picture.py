@@ -4,7 +4,7 @@ Only changes are kept. `run_source.js` of the dashboard makes a picture of them 
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from msgspec import to_builtins
 
@@ -27,7 +27,7 @@ LOOK_S = 0.5
 EVENTS_MAX = 2_000
 TOLD = (LeaderChanged, MemberChanged, NodeStateChanged, ParentChanged, StrategyFailed, SuccessionChanged)
 
-State: TypeAlias = tuple[str, NodeId | None, str]
+type State = tuple[str, NodeId | None, str]
 """The status of a node, its hub and its pool."""
 
 NO_TRAFFIC: Mapping[str, Json] = {"begin": 0.0, "step": 1.0, "ok": [], "failed": [], "half_ms": [], "most_ms": []}

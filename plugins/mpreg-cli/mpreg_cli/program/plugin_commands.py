@@ -93,7 +93,7 @@ def _is_blocked(entry: EntryPoint, env: Mapping[str, str]) -> bool:
     return bool(load_plugins(entry_points=[entry], env=env).skipped)
 
 
-def _load(entry: EntryPoint, spec: CommandSpec) -> "Command":
+def _load(entry: EntryPoint, spec: CommandSpec) -> Command:
     """Import a command, or end the program and say why that is not possible."""
     try:
         return load_command(spec)
@@ -101,7 +101,7 @@ def _load(entry: EntryPoint, spec: CommandSpec) -> "Command":
         fail(f"plugin {entry.name} ({_source(entry)}): {in_words(error)} ({place_of(error)})")
 
 
-def _load_app(entry: EntryPoint) -> "Command":
+def _load_app(entry: EntryPoint) -> Command:
     """The commands of a plugin that gives a `typer.Typer`, or end the program and say why there are none."""
     try:
         made = _hook_of(entry)()
@@ -131,7 +131,7 @@ def _source(entry: EntryPoint) -> str:
     return f"{entry.dist.name} {entry.dist.version}" if entry.dist else entry.value
 
 
-def hidden_commands(plugins: "Sequence[Loaded]") -> Iterator[str]:
+def hidden_commands(plugins: Sequence[Loaded]) -> Iterator[str]:
     """Yield a warning for each command of a plugin that a built-in command of the same name shadows."""
     for plugin in plugins:
         for path in _paths_of(plugin):
@@ -141,7 +141,7 @@ def hidden_commands(plugins: "Sequence[Loaded]") -> Iterator[str]:
                 yield f"{plugin.found} {text}"
 
 
-def _paths_of(plugin: "Loaded") -> list[str]:
+def _paths_of(plugin: Loaded) -> list[str]:
     """The commands that a plugin brings. One that gives a `typer.Typer`, or breaks, has its own name there."""
     try:
         specs = plugin.commands() if plugin.commands is not None else ()

@@ -32,7 +32,7 @@ Places = Mapping[tuple[str, str], Sequence[str]]
 class Installed(NamedTuple):
     """The plugins of this machine, where a configuration selects them (None = there is none), and what is wrong."""
 
-    plugins: "Plugins"
+    plugins: Plugins
     places: Places | None
     problems: Sequence[str]
 
@@ -147,7 +147,7 @@ def look(file: str | None, specs: tuple[str, ...], sets: tuple[str, ...]) -> Ins
     return Installed(plugins, places, list(dict.fromkeys(map(str, problems))))
 
 
-def _find(plugins: "Plugins", name: str) -> "list[tuple[Loaded, Any]]":
+def _find(plugins: Plugins, name: str) -> list[tuple[Loaded, Any]]:
     """Return the specs with this name, or else all that a plugin or distribution of this name provides.
 
     Routes come last, so that a name finds what it found before there were any.
@@ -181,12 +181,12 @@ def _find(plugins: "Plugins", name: str) -> "list[tuple[Loaded, Any]]":
     fail(f"no strategy, service or plugin is called {name!r}{did_you_mean(name, known)} (known: {', '.join(known)})")
 
 
-def _names(found: "Found") -> tuple[str, str]:
+def _names(found: Found) -> tuple[str, str]:
     """Return the names that select a plugin."""
     return found.name, found.distribution
 
 
-def _sheet(spec: Any, found: "Found", places: Places | None) -> dict[str, Any]:
+def _sheet(spec: Any, found: Found, places: Places | None) -> dict[str, Any]:
     """Return the JSON Schema of the options, with extra keys that identify their owner."""
     from mpreg_cli.run.option_docs import schema
     from mpreg_core import AuthenticationSpec, GatewayRouteSpec, ServiceSpec
@@ -225,7 +225,7 @@ def draw_list(listed: Any) -> str:
     )
 
 
-def draw_sheet(sheet: Mapping[str, Any], options: "type[Struct] | None") -> str:
+def draw_sheet(sheet: Mapping[str, Any], options: type[Struct] | None) -> str:
     """A strategy or service: its facts, then a row per option."""
     from mpreg_cli.run.option_docs import rows
 

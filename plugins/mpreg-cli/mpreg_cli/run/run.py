@@ -124,7 +124,7 @@ def run(
         early.restore()
 
 
-def write_log(config: "NodeConfig") -> None:
+def write_log(config: NodeConfig) -> None:
     """Write the log of this process to stderr, as the configuration says."""
     from mpreg_cli.program.log import configure
 
@@ -154,9 +154,9 @@ def has_uvloop() -> bool:
 
 
 async def _main(
-    config: "NodeConfig",
-    read: "Callable[[], NodeConfig]",
-    plugins: "Plugins",
+    config: NodeConfig,
+    read: Callable[[], NodeConfig],
+    plugins: Plugins,
     specs: tuple[str, ...],
     early: EarlyHangup,
 ) -> int:

@@ -35,7 +35,7 @@ ResponseTimeoutOption = Annotated[
 ]
 
 
-def proxy_options(is_openai: bool, rewrite_host: bool, response_timeout: float | None) -> "ProxyOptions | None":
+def proxy_options(is_openai: bool, rewrite_host: bool, response_timeout: float | None) -> ProxyOptions | None:
     """Return what these options ask for. Ollama responds with a plain 503 if its queue is full."""
     from mpreg_core import ProxyOptions
 
@@ -46,7 +46,7 @@ def proxy_options(is_openai: bool, rewrite_host: bool, response_timeout: float |
     return None
 
 
-def models_check(endpoint: str) -> "HealthCheck":
+def models_check(endpoint: str) -> HealthCheck:
     """Return the check by which a hub follows the models of the server at an endpoint."""
     from mpreg_core import HealthCheck
 

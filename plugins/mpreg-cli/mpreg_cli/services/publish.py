@@ -52,7 +52,7 @@ def command(
     show(lambda node: node.call("POST", "/api/messages", body=body), draw, Asked(api, token, output))
 
 
-def draw(answer: Answer) -> "Table":
+def draw(answer: Answer) -> Table:
     """The message as it was published."""
     rest = {name: value for name, value in answer.items() if not name.startswith(("payload", "headers"))}
     return facts({"topic": rest.pop("topic"), "payload": for_people(answer), **header_rows(answer), **rest})

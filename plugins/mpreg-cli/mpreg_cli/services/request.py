@@ -91,7 +91,7 @@ def command(
         show(ask, draw, Asked(api, token, output))
 
 
-def draw(answer: Answer) -> "Table":
+def draw(answer: Answer) -> Table:
     """The answer and where it came from."""
     return facts(
         {

@@ -110,7 +110,7 @@ class Reader:
         return page["services"][0] | {"unreachable": page["unreachable"]}
 
 
-def draw_services(answer: Answer) -> "RenderableType":
+def draw_services(answer: Answer) -> RenderableType:
     """A row per service, and a second table of those that have reached a limit."""
     rows = Rows(
         ("SERVICE", "STATUS", "AVAILABLE", "REGIONS", *TRAFFIC, "LIMIT"),
@@ -138,7 +138,7 @@ def draw_services(answer: Answer) -> "RenderableType":
     return stack(rows, limits) if full else rows
 
 
-def draw_instances(answer: Answer) -> "RenderableType":
+def draw_instances(answer: Answer) -> RenderableType:
     """A row per instance, and below them a line for each thing that is wrong."""
     from rich.text import Text
 

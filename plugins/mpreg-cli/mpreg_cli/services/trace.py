@@ -75,7 +75,7 @@ def command(
     raise SystemExit(DONE if answer["outcome"] == "ok" else NO)
 
 
-def draw(trace: Answer) -> "RenderableType":
+def draw(trace: Answer) -> RenderableType:
     """The outcome, a row for each hop, and where most of the time went."""
     rows = Rows(
         ("HOP", "TRANSIT", "AT NODE", "QUEUE", "LAG"),
@@ -118,7 +118,7 @@ def longest(trace: Answer) -> str:
     return f"{_millis(most)} {where}".rstrip()
 
 
-def draw_past(answer: Answer) -> "RenderableType":
+def draw_past(answer: Answer) -> RenderableType:
     """A row for each request that was kept."""
     if not answer["traces"]:
         return NONE

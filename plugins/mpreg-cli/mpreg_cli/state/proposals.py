@@ -56,7 +56,7 @@ def votes(proposal: Answer) -> str:
     return f"{sum(cast)} yes, {len(cast) - sum(cast)} no{needed}"
 
 
-def draw_one(proposal: Answer) -> "Table":
+def draw_one(proposal: Answer) -> Table:
     """One proposal's facts, for the verbs that make and vote on them."""
     decided = proposal["decided"]
     return facts(

@@ -36,7 +36,7 @@ QueueScopeOption = Annotated[Scope, typer.Option("--scope", help="The scope that
 class _Queues(Group):
     """A group that is a command with `--watch`, too."""
 
-    def parse_args(self, ctx: "Context", args: list[str]) -> list[str]:
+    def parse_args(self, ctx: Context, args: list[str]) -> list[str]:
         return super().parse_args(ctx, args if args and args[0] in self.commands else with_interval(args))
 
 
@@ -156,7 +156,7 @@ def unbind(
         say("mpreg: for a queue of a region or a local pool, pass its --scope, and the --api of a hub there")
 
 
-def _draw_bindings(answer: Answer) -> "RenderableType":
+def _draw_bindings(answer: Answer) -> RenderableType:
     left = ", ".join(f"{it['pattern']} ({it['pool']})" for it in answer["bindings"])
     return facts({"still bound to": left or "nothing in the pools that this node uses"})
 
@@ -184,7 +184,7 @@ def draw_jobs(answer: Answer) -> Rows:
     )
 
 
-def _draw_details(answer: Answer) -> "RenderableType":
+def _draw_details(answer: Answer) -> RenderableType:
     return stack(*(facts(_details(job)) for job in answer["jobs"]))
 
 

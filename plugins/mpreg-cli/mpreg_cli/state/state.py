@@ -158,7 +158,7 @@ def watch_key(
     follow(f"{_path(key)}/watch", line, Asked(api, token, output), scope=scope, since=since, prefix=whole)
 
 
-def draw_entry(entry: Answer) -> "Table":
+def draw_entry(entry: Answer) -> Table:
     """One entry's facts."""
     names = ("key", "value", "version", "revision", "scope", "pool", "policy", "conflicts")
     ends = {name: entry[name] for name in ("index", "holder", "note") if entry.get(name)}

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, aclosing
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import Struct
 
@@ -17,7 +17,7 @@ WINDOW_BYTES = 4 * PART_BYTES
 BODY_FOLLOWS = b""
 """The first item of a reply is this, or else its whole payload."""
 
-BodyHandler: TypeAlias = Callable[[Request, AsyncIterator[bytes]], Awaitable[Body | AsyncIterator[bytes]]]
+type BodyHandler = Callable[[Request, AsyncIterator[bytes]], Awaitable[Body | AsyncIterator[bytes]]]
 
 _BYTES = bytes | bytearray | memoryview
 

@@ -1,13 +1,12 @@
 """A streamed reply, as its caller reads it."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import TypeAlias
 
 from mpreg_client.runtime.own_loop import OwnLoop
 from mpreg_core.api.messages import Reply
 from mpreg_core.errors import MpregError
 
-Receive: TypeAlias = Callable[[], Awaitable[bytes | None]]
+type Receive = Callable[[], Awaitable[bytes | None]]
 """Returns the next part, or None at the end."""
 
 

@@ -17,10 +17,10 @@ and raises `KeyError`. So no call ends twice.
 """
 
 from collections.abc import Mapping
-from typing import Literal, TypeAlias
+from typing import Literal
 
-CallState: TypeAlias = Literal["routing", "held", "queued", "sent", "open", "streaming", "ended"]
-CallEvent: TypeAlias = Literal["search", "hold", "queue", "send", "accept", "commit", "end"]
+type CallState = Literal["routing", "held", "queued", "sent", "open", "streaming", "ended"]
+type CallEvent = Literal["search", "hold", "queue", "send", "accept", "commit", "end"]
 
 TRANSITIONS: Mapping[CallState, Mapping[CallEvent, CallState]] = {
     "routing": {"hold": "held", "queue": "queued", "send": "sent", "end": "ended"},

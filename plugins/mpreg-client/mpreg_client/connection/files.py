@@ -1,9 +1,8 @@
 """Detects that files have changed since they were read."""
 
 import os
-from typing import TypeAlias
 
-Version: TypeAlias = tuple[tuple[int, int, int] | None, ...]
+type Version = tuple[tuple[int, int, int] | None, ...]
 
 
 def version_of(*files: str | None) -> Version:

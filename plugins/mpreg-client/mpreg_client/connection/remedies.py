@@ -96,7 +96,7 @@ def expired_intermediate(cert_file: str) -> str:
     return f"the intermediate CA in {cert_file} expired on {ends:%Y-%m-%d %H:%M} UTC; get a certificate from a valid CA"
 
 
-def _certificates(file: str) -> list["Certificate"]:
+def _certificates(file: str) -> list[Certificate]:
     if not file:
         return []
     from cryptography import x509  # it takes long to import

@@ -7,7 +7,6 @@ there, has no shortcuts. The other hub authenticates the client as it does any o
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeAlias
 
 import anyio
 from anyio.abc import TaskGroup
@@ -52,7 +51,7 @@ class HubPath(Keepalive):
         self.scope: anyio.CancelScope | None = None
 
 
-ClientUpstream: TypeAlias = Upstream[HubPath, InstanceScope]
+ClientUpstream = Upstream[HubPath, InstanceScope]
 
 
 class ClientFlow(Flow[HubPath, InstanceScope]):

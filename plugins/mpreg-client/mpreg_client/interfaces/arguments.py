@@ -10,7 +10,7 @@ from copy import deepcopy
 from functools import partial
 from inspect import Parameter
 from types import NoneType
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from mpreg_client.interfaces.methods import Method
 from mpreg_client.values.annotations import alternatives, fields_of, name_of
@@ -29,7 +29,7 @@ class _Call(NamedTuple):
     form: CallForm | None
 
 
-_Reading: TypeAlias = Callable[[_Call], dict[str, Any]]
+type _Reading = Callable[[_Call], dict[str, Any]]
 
 
 class ArgumentReader:

@@ -4,11 +4,9 @@ Patterns without wildcards are found by one hash lookup. The others are in a tri
 al. 2013, "The Adaptive Radix Tree"): a branch with one pattern is that pattern itself. So most patterns need no node.
 """
 
-from typing import TypeAlias
-
 from mpreg_core.names import matches
 
-Node: TypeAlias = dict[str | None, "Node | str"]
+type Node = dict[str | None, "Node | str"]
 """Word -> the next node, or the only pattern with that prefix. The pattern that ends at this node is under None."""
 
 

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
-Kind: TypeAlias = Literal["request", "publish", "put", "handle", "receive", "work"]
+type Kind = Literal["request", "publish", "put", "handle", "receive", "work"]
 
 
 @dataclass(slots=True, eq=False)
@@ -40,5 +40,5 @@ class Operation:
     _is_stream: bool = field(default=False, init=False, repr=False)  # or a body; if cancelled, its span has no error
 
 
-Middleware: TypeAlias = Callable[[Operation], AbstractContextManager[object]]
+Middleware = Callable[[Operation], AbstractContextManager[object]]
 """A function that returns a context manager for an `Operation`. Write one with `contextlib.contextmanager`."""

@@ -3,7 +3,6 @@
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeAlias
 from uuid import uuid4
 
 import anyio
@@ -49,7 +48,7 @@ ENDED_BYTES_MAX, ENDED_OVERHEAD_BYTES, ITEM_OVERHEAD_BYTES = 8 * 1024 * 1024, 4_
 STOPPED = End(UnavailableError.code, "the instance has stopped")
 ABANDONED = End(UnavailableError.code, "the instance has lost its caller")
 
-CallHandler: TypeAlias = Callable[[Request, "IncomingCall"], Awaitable[Payload]]
+type CallHandler = Callable[[Request, IncomingCall], Awaitable[Payload]]
 """Sends and receives the items of a call. Middleware sees what it returns."""
 
 

@@ -13,14 +13,14 @@ import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import anyio
 from anyio.abc import TaskGroup
 
 logger = logging.getLogger("mpreg.client")
 
-_Child: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
+type _Child = Callable[[], Coroutine[Any, Any, None]]
 
 _tested: set[type] = set()  # kinds of event loops
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import anyio
 
@@ -16,7 +16,7 @@ from mpreg_core.sockets import running_asyncio_loop
 
 logger = logging.getLogger("mpreg.client")
 
-Work: TypeAlias = Callable[[], Coroutine[Any, Any, object]]
+type Work = Callable[[], Coroutine[Any, Any, object]]
 
 _running: set[asyncio.Task[None]] = set()
 

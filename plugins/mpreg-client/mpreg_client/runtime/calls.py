@@ -12,7 +12,7 @@ from contextlib import nullcontext
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import anyio
 from anyio.abc import TaskGroup
@@ -28,7 +28,7 @@ from mpreg_core.sockets import running_asyncio_loop
 
 logger = logging.getLogger("mpreg.handlers")
 
-Ran: TypeAlias = tuple[str, bytes, str, bool] | tuple[str, bytes, str, bool, bytes]
+type Ran = tuple[str, bytes, str, bool] | tuple[str, bytes, str, bool, bytes]
 """A handler's result: error code or empty, payload, message, whether it may have had an effect, and any headers."""
 
 Run = Callable[["HandlerTask"], Coroutine[Any, Any, Ran]]

@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
-from typing import Any, Literal, Self, TypeAlias
+from typing import Any, Literal, Self
 from weakref import WeakKeyDictionary, WeakSet
 
 import anyio
@@ -42,7 +42,7 @@ GRACE_S, GRACE_SHARE = 4.0, 0.25
 HANDLERS_SHARE = 0.75
 """Share of the drain timeout for which loops wait for handlers. Their current items need the rest."""
 
-EndLoops: TypeAlias = Literal["after_handlers", "at_once", "never"]
+EndLoops = Literal["after_handlers", "at_once", "never"]
 
 
 class Source[T](ABC):

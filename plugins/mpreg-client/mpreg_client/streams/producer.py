@@ -1,11 +1,11 @@
 """The form in which a server runs a handler with `yield`, async or not."""
 
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from mpreg_core.api.messages import Payload, Request
 
-Emit: TypeAlias = Callable[[Payload], Awaitable[bool]]
+type Emit = Callable[[Payload], Awaitable[bool]]
 
 
 class Producer(NamedTuple):

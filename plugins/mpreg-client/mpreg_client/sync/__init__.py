@@ -23,7 +23,6 @@ from typing import (
     Concatenate,
     Never,
     Self,
-    TypeAlias,
     Unpack,
     get_args,
     overload,
@@ -58,7 +57,7 @@ from mpreg_core.api.messages import Message, Payload, Reply, Request, RequestOpt
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateChange, StateEntry
 from mpreg_core.errors import LeaseLostError, UnavailableError
 
-_Outcome: TypeAlias = Payload | Iterator[Payload]
+_Outcome = Payload | Iterator[Payload]
 
 
 def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from functools import cache, partial
 from math import inf
 from types import TracebackType
-from typing import Any, TypeAlias
+from typing import Any
 from weakref import WeakSet
 
 import anyio
@@ -32,7 +32,7 @@ from mpreg_core.errors import InvalidInputError, MpregError
 
 SERVICE_THREADS = 40
 
-_Error: TypeAlias = tuple[type[BaseException] | None, BaseException | None, TracebackType | None]
+type _Error = tuple[type[BaseException] | None, BaseException | None, TracebackType | None]
 
 
 class ClientThread:

@@ -22,7 +22,7 @@ from math import isfinite
 from numbers import Number
 from operator import attrgetter
 from types import NoneType
-from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, TypeVar, get_args, get_origin
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar, get_args, get_origin
 from uuid import UUID
 
 import msgspec
@@ -85,7 +85,7 @@ _TEXTS = (*BYTES, date, time, timedelta, Decimal, UUID)
 _OPEN = (Any, dict, dict | None, dict[str, Any], dict[str, Any] | None)
 _UNDECLARED = TypeVar("_UNDECLARED")
 
-_Check: TypeAlias = Callable[[list[Any]], str]
+type _Check = Callable[[list[Any]], str]
 """Takes values of one class. Returns the path to the first change and its description, or nothing."""
 
 

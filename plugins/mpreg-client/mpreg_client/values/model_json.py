@@ -2,7 +2,7 @@
 
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any, TypeAlias, get_args
+from typing import Any, get_args
 
 import msgspec
 
@@ -25,7 +25,7 @@ from mpreg_client.values.models import (
     writing_of,
 )
 
-Unset: TypeAlias = Mapping[int, Collection[str]]
+type Unset = Mapping[int, Collection[str]]
 """The members that the sender has not set, by the `id` of their JSON object."""
 
 _ROWS = (list, tuple, deque)

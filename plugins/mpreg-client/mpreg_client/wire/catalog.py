@@ -1,7 +1,6 @@
 """The catalog's calls. A response may be larger than one reply, so it is fetched in parts."""
 
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
 
 import msgspec
 
@@ -44,7 +43,7 @@ class Part(msgspec.Struct, array_like=True):
     data: bytes
 
 
-CallService: TypeAlias = Callable[[str, msgspec.Struct], Awaitable[object]]
+type CallService = Callable[[str, msgspec.Struct], Awaitable[object]]
 """Calls a service of one node, and returns the payload of the reply."""
 
 

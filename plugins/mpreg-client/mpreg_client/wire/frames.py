@@ -3,7 +3,7 @@
 A client numbers its calls, and each response repeats the `number`. Fields are only ever appended, with defaults.
 """
 
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -16,15 +16,15 @@ from mpreg_core.errors import InvalidInputError
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, PATH_NODES_MAX, SHORTCUTS_MAX, UNCLAIMED_S_MAX
 from mpreg_core.names import Name
 
-Path: TypeAlias = Annotated[tuple[Name, ...], Meta(max_length=PATH_NODES_MAX)]
-ErrorText: TypeAlias = Annotated[str, Meta(max_length=ERROR_CHARACTERS_MAX)]
-Share: TypeAlias = Annotated[float, Meta(gt=0, le=1.001)]
+Path = Annotated[tuple[Name, ...], Meta(max_length=PATH_NODES_MAX)]
+type ErrorText = Annotated[str, Meta(max_length=ERROR_CHARACTERS_MAX)]
+type Share = Annotated[float, Meta(gt=0, le=1.001)]
 """A fraction of a flow. The margin is for rounding errors."""
 PADDING_BYTES = 10_000
 """Size of the first probe of a path and of its reply: above any MTU, so a path that drops large packets fails it."""
-Padding: TypeAlias = Annotated[bytes, Meta(max_length=PADDING_BYTES)]
-Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
-Micros: TypeAlias = Annotated[int, Meta(ge=0, le=2**40)]
+type Padding = Annotated[bytes, Meta(max_length=PADDING_BYTES)]
+type Port = Annotated[int, Meta(ge=0, le=65_535)]
+type Micros = Annotated[int, Meta(ge=0, le=2**40)]
 
 
 class RequestEnvelope(Struct, frozen=True, gc=False):

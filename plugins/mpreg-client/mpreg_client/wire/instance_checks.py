@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import ip_address
 from itertools import chain
-from typing import TypeAlias
 from urllib.parse import urlsplit
 
 from msgspec import json
@@ -28,7 +27,7 @@ CHECK_ID_CHARACTERS_MAX = REASON_CHARACTERS_MAX = 1024
 HTTP_TOKEN = r"[\w!#$%&'*+.^`|~-]+"
 ID_GRAMMAR = "1 to 63 letters, digits, '.', '_' or '-', the first a letter or digit"
 
-Wrong: TypeAlias = Iterator[tuple[str, str, str]]
+type Wrong = Iterator[tuple[str, str, str]]
 """An invalid field: its name, what was expected, and its value."""
 
 

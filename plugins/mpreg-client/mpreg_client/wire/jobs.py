@@ -4,7 +4,7 @@ Each call is a MessagePack request for one of two services. Fields are only ever
 """
 
 from hashlib import blake2b
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal
 
 import msgspec
 from msgspec import Meta, Struct
@@ -48,14 +48,14 @@ REASON_BYTES_MAX = 256
 DEAD_LETTER_SUFFIX = ".dead"
 """A queue's name with this suffix names its dead-letter queue."""
 
-JobState: TypeAlias = Literal["waiting", "delayed", "working", "retrying"]
+type JobState = Literal["waiting", "delayed", "working", "retrying"]
 """A job is `delayed` by its producer, and `retrying` during the delay of a nak."""
 
-Reason: TypeAlias = Annotated[str, Meta(max_length=REASON_BYTES_MAX)]
-QueueName: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
-PlaceNumber: TypeAlias = Annotated[int, Meta(ge=0, lt=PLACES_MAX)]
-Position: TypeAlias = Annotated[int, Meta(ge=0, lt=JOBS_MAX)]
-Delay: TypeAlias = Annotated[int, Meta(ge=FOREVER, le=DAY_MS)]
+type Reason = Annotated[str, Meta(max_length=REASON_BYTES_MAX)]
+type QueueName = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
+type PlaceNumber = Annotated[int, Meta(ge=0, lt=PLACES_MAX)]
+type Position = Annotated[int, Meta(ge=0, lt=JOBS_MAX)]
+type Delay = Annotated[int, Meta(ge=FOREVER, le=DAY_MS)]
 
 
 class JobFailure(Struct, frozen=True, gc=False):
@@ -275,7 +275,7 @@ class CopiedJob(Struct, frozen=True, array_like=True, gc=False):
     topic: Name = ""
 
 
-Call: TypeAlias = Put | StrictPut | Take | Settle | Look | Withdraw | Show | Remove | Bind
+type Call = Put | StrictPut | Take | Settle | Look | Withdraw | Show | Remove | Bind
 
 
 def service_of(call: Call) -> str:
@@ -382,7 +382,7 @@ class Removed(Struct, frozen=True, array_like=True, tag=5):
     skipped: int = 0
 
 
-Answer: TypeAlias = Kept | Given | Seen | Shown | Removed
+type Answer = Kept | Given | Seen | Shown | Removed
 
 encode = msgspec.msgpack.Encoder().encode
 calls = msgspec.msgpack.Decoder(Call)

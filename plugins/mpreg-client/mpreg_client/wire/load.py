@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 from numbers import Real
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 from msgspec import Meta
 
@@ -12,9 +12,9 @@ from mpreg_core.limits import LOAD_NAMES_MAX, LOAD_VALUE_MAX
 
 _NAME = r"\A[A-Za-z0-9._-]{1,64}\Z"
 
-LoadName: TypeAlias = Annotated[str, Meta(pattern=_NAME)]
-LoadValue: TypeAlias = Annotated[float, Meta(ge=-LOAD_VALUE_MAX, le=LOAD_VALUE_MAX)]
-Load: TypeAlias = Annotated[tuple[tuple[LoadName, LoadValue], ...], Meta(max_length=LOAD_NAMES_MAX)]
+type LoadName = Annotated[str, Meta(pattern=_NAME)]
+type LoadValue = Annotated[float, Meta(ge=-LOAD_VALUE_MAX, le=LOAD_VALUE_MAX)]
+type Load = Annotated[tuple[tuple[LoadName, LoadValue], ...], Meta(max_length=LOAD_NAMES_MAX)]
 
 
 def checked_load(given: object) -> Load:

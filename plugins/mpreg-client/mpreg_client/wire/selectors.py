@@ -1,16 +1,16 @@
 """Tags and keys, by which a request selects among the instances of its service."""
 
 from collections.abc import Mapping
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.limits import TAG_BYTES_MAX, TAGS_MAX
 
-TagName: TypeAlias = Annotated[str, Meta(min_length=1, max_length=TAG_BYTES_MAX)]
-TagValue: TypeAlias = Annotated[str, Meta(max_length=TAG_BYTES_MAX)]
-Tags: TypeAlias = Annotated[tuple[tuple[TagName, TagValue], ...], Meta(max_length=TAGS_MAX)]
+type TagName = Annotated[str, Meta(min_length=1, max_length=TAG_BYTES_MAX)]
+type TagValue = Annotated[str, Meta(max_length=TAG_BYTES_MAX)]
+type Tags = Annotated[tuple[tuple[TagName, TagValue], ...], Meta(max_length=TAGS_MAX)]
 """Names and values, sorted."""
 
 

@@ -3,7 +3,7 @@
 The fields of a call are the arguments of the method that it stands for. Fields are only ever appended, with defaults.
 """
 
-from typing import Annotated, Any, TypeAlias, cast
+from typing import Annotated, Any, cast
 
 import msgspec
 
@@ -259,7 +259,7 @@ class EventsAnswer(msgspec.Struct):
 
 UNORDERED, STAMPED, DECIDED = range(3)
 
-Rank: TypeAlias = tuple[Annotated[int, msgspec.Meta(ge=UNORDERED, le=DECIDED)], int, str]
+type Rank = tuple[Annotated[int, msgspec.Meta(ge=UNORDERED, le=DECIDED)], int, str]
 """Where a version stands among those of its key, at every node: a kind, and a number that grows with each change.
 
 The number is a stamp of the hybrid clock, or the index of a decision. Counters and `first_write_wins` have none.

@@ -3,7 +3,7 @@
 The tags 2 and 3 are reserved.
 """
 
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct
@@ -16,7 +16,7 @@ from mpreg_node import FeatureAccess
 POLL_S, TRANSIT_S = 5.0, 3.0
 """The longest wait of a `Watch`, and the time that a call may spend between the nodes."""
 
-Seconds: TypeAlias = Annotated[float, Meta(gt=0, le=TIMEOUT_S_MAX)]
+type Seconds = Annotated[float, Meta(gt=0, le=TIMEOUT_S_MAX)]
 
 
 class StaleError(ConnectionError):
@@ -66,7 +66,7 @@ class Watch(Struct, array_like=True, tag=6):
     wants_room: bool
 
 
-Call: TypeAlias = Open | Close | Push | Watch
+type Call = Open | Close | Push | Watch
 
 
 class TunnelState(Struct, array_like=True):

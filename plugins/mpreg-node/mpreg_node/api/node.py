@@ -376,7 +376,7 @@ class Node:
         if self._plan.tls is not None:
             self._plan.tls.revoked_owners = self._security.record.revoked_owners
 
-    def _traces(self) -> "Traces":
+    def _traces(self) -> Traces:
         from mpreg_node.observe import traces  # imported by the nodes that trace
 
         provider = traces.exporting(self._config)

@@ -1,7 +1,7 @@
 """Helpers for internal services, whose calls and responses are Structs."""
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -9,7 +9,7 @@ from mpreg_client.wire.services import to_json
 from mpreg_core.api.messages import Handler, Json, Request
 from mpreg_core.errors import InvalidInputError
 
-Answering: TypeAlias = Callable[[Any], Awaitable[object]]
+type Answering = Callable[[Any], Awaitable[object]]
 
 ANSWER_BYTES_MAX = 200 * 1024
 """A page ends with the item that reaches this size. The largest item has 256 KiB, and a response may have 512."""

@@ -6,7 +6,7 @@ Times are in seconds. The section of a strategy family (gossip, membership, cons
 
 import base64
 from collections.abc import Mapping
-from typing import Annotated, Any, Literal, TypeAlias
+from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct, field
 from msgspec.structs import fields, force_setattr
@@ -40,7 +40,7 @@ Host = Annotated[str, Meta(min_length=1, max_length=253, pattern=r"^[^\s/@]+$", 
 File = Annotated[str, Meta(min_length=1, max_length=4096, description="a path")]
 Secret = Annotated[str, Meta(min_length=1, description="a non-empty string", extra=SECRET)]
 Revocation = Annotated[str, Meta(pattern=r"^(jti|sub)\x20[\s\S]", description="`jti ID` or `sub NAME`")]
-Options: TypeAlias = Mapping[str, object]
+type Options = Mapping[str, object]
 
 
 class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

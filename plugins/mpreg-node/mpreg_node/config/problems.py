@@ -3,14 +3,14 @@
 from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from itertools import chain
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from mpreg_core.errors import ConfigError
 
-Path: TypeAlias = tuple[str | int, ...]
+Path = tuple[str | int, ...]
 """Key path of a value, such as `("security", "gossip_keys", 0)`."""
 
-Report: TypeAlias = Callable[[Path, str], None]
+type Report = Callable[[Path, str], None]
 """Takes the path of a key, and a message about it."""
 
 ROLES_PATH: Path = ("security", "authorization", "roles")
@@ -38,7 +38,7 @@ class Origin(NamedTuple):
     written: str = ""
 
 
-Origins: TypeAlias = Mapping[Path, Origin]
+type Origins = Mapping[Path, Origin]
 
 NOWHERE = Origin(Layer.FILE, "")
 

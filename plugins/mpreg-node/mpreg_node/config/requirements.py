@@ -19,7 +19,7 @@ class Required(NamedTuple):
 
     text: str
     name: str
-    specifier: "SpecifierSet"
+    specifier: SpecifierSet
     files: str | None
 
 

@@ -16,7 +16,7 @@ No write is ever taken for a removed one.
 """
 
 from collections.abc import Iterable
-from typing import ClassVar, Self, TypeAlias
+from typing import ClassVar, Self
 
 from msgspec import field, structs
 
@@ -28,10 +28,10 @@ from mpreg_node.crdt.value import GONE, State, Write, decode_value, encode_value
 
 IDLE_MS, RETIRING_MS = DAY_MS, 2 * DAY_MS
 
-VersionVector: TypeAlias = dict[Actor, Stamp]
+type VersionVector = dict[Actor, Stamp]
 """Version vector: actor -> stamp of its last observed write, which covers its earlier ones."""
 
-Dots: TypeAlias = dict[Actor, Stamp]
+type Dots = dict[Actor, Stamp]
 """The writes that keep a value present: actor -> stamp."""
 
 

@@ -1,10 +1,8 @@
 """Hybrid logical clock (HLC) for the timestamps of writes."""
 
-from typing import TypeAlias
-
 from mpreg_core.frames.numbers import Natural
 
-Stamp: TypeAlias = Natural
+type Stamp = Natural
 """48 bits of wall-clock milliseconds, then 16 bits that count within one. 0 is before every write."""
 
 COUNTER_BITS = 16
@@ -19,7 +17,7 @@ DAY_MS = 24 * 3600 * 1000
 LEAP_MS = 3600 * 1000
 LEAPS_MAX = 16
 
-Actor: TypeAlias = str
+type Actor = str
 """A writer: one process run of a node. A node that lost its writes must not look as if it had removed them."""
 
 

@@ -7,7 +7,6 @@ goes back to older values is still the same pool, with the strategies that run n
 
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
-from typing import TypeAlias
 
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope
@@ -20,11 +19,11 @@ from mpreg_node.crdt.restore import PRESENT, RESTORED, epoch_above, is_restored_
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.version import decode, version_of
 
-CopyEntry: TypeAlias = tuple[Scope, str, bytes]
+type CopyEntry = tuple[Scope, str, bytes]
 """The scope, the path and the version of a key."""
 
-EncodedKeys: TypeAlias = Iterable[tuple[FullKey, bytes]]
-WrittenKeys: TypeAlias = list[tuple[FullKey, Change | None]]
+type EncodedKeys = Iterable[tuple[FullKey, bytes]]
+type WrittenKeys = list[tuple[FullKey, Change | None]]
 """Keys that were written, with what watchers see of them."""
 
 PART_KEYS = 500

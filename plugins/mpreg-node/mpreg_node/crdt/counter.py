@@ -17,7 +17,7 @@ Data of the formats 1 to 3 has entries without an end of their period. Those ent
 import re
 from hashlib import blake2b
 from itertools import groupby
-from typing import Annotated, ClassVar, NamedTuple, Self, TypeAlias
+from typing import Annotated, ClassVar, NamedTuple, Self
 
 from msgspec import Meta, field
 
@@ -29,7 +29,7 @@ from mpreg_node.crdt.clock import DAY_MS, Actor, stamp_ms
 from mpreg_node.crdt.value import State, Write, is_nearly_full, writers_kept
 
 TOTAL_MAX = (1 << 62) - 1
-Total: TypeAlias = Annotated[int, Meta(ge=0, le=TOTAL_MAX)]
+type Total = Annotated[int, Meta(ge=0, le=TOTAL_MAX)]
 
 LATE_DAYS = 30
 """Time after its period for an entry to reach the other replicas. In a nearly full counter, it is one day."""

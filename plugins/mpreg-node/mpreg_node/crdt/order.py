@@ -3,11 +3,10 @@
 from bisect import bisect_right, insort
 from collections.abc import Collection, Iterator
 from itertools import islice
-from typing import TypeAlias
 
 from mpreg_node.crdt.keys import FullKey
 
-Cursor: TypeAlias = tuple[str, str]
+type Cursor = tuple[str, str]
 """Position in a listing: a key and its scope."""
 
 FIRST: Cursor = ("", "")

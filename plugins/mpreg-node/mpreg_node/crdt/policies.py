@@ -5,7 +5,7 @@ The policies are those of `version.py`, and `custom:<name>` for each merge funct
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import reduce
-from typing import Any, TypeAlias
+from typing import Any
 
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import PolicyName, StateEntry
@@ -16,7 +16,7 @@ from mpreg_node.crdt.registers import Decision, LWWRegister
 from mpreg_node.crdt.value import decode_value, encode_value
 from mpreg_node.crdt.version import PREFIX, STATES, AnyState, decode, policy_of, version_of
 
-Merge: TypeAlias = Callable[[Any, Any], Json]
+type Merge = Callable[[Any, Any], Json]
 """Merges two concurrently written values."""
 
 

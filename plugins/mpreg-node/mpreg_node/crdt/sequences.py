@@ -8,7 +8,7 @@ edit.
 
 from collections.abc import Iterable
 from difflib import SequenceMatcher
-from typing import ClassVar, Self, TypeAlias
+from typing import ClassVar, Self
 
 from msgspec import Struct
 
@@ -21,7 +21,7 @@ from mpreg_node.crdt.value import GONE, State, Write, decode_value, encode_value
 COMPARED_MAX = 200
 """The changed middle of a list is diffed up to this length. A longer one is replaced as a whole."""
 
-ElementId: TypeAlias = tuple[Stamp, int, Actor]
+type ElementId = tuple[Stamp, int, Actor]
 """Stamp of the inserting write, sequence number within that write, and actor."""
 
 START: ElementId = (0, 0, "")

@@ -1,7 +1,7 @@
 """State store: one node's replica of the keys of all its scopes, as encoded CRDT versions."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Literal, TypeAlias
+from typing import Literal
 
 import msgspec
 from msgspec import Struct, structs
@@ -43,7 +43,7 @@ ABSENT = "0"
 
 REVISIONS_PER_MS = 1024
 
-Spare: TypeAlias = Literal[0, 1, 2]
+type Spare = Literal[0, 1, 2]
 """Headroom that a write may use above the store's bounds, in eighths of them.
 
 New writes may use none. The first eighth is for what other replicas took meanwhile, and the second for decisions: all

@@ -12,7 +12,7 @@ tombstone, however many other keys are created and removed meanwhile.
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from heapq import heappop, heappush
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from msgspec import Struct
 
@@ -22,7 +22,7 @@ from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, LWWRegister
 from mpreg_node.crdt.version import Version
 
-Kind: TypeAlias = Literal["decided", "last", "merging"]
+type Kind = Literal["decided", "last", "merging"]
 """`decided` and `last` totally order a key's writes. With `merging`, a replica cannot tell an old write from a new one
 once the tombstone is collected elsewhere. So that kind has no dormant tombstones, and keeps more active ones.
 """

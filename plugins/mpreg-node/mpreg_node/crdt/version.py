@@ -1,7 +1,7 @@
 """Version of a key: a CRDT state with its epoch, as it is stored and replicated."""
 
 from hashlib import blake2b
-from typing import TypeAlias, get_args
+from typing import get_args
 
 import msgspec
 from msgspec import Struct, structs
@@ -17,9 +17,7 @@ from mpreg_node.crdt.registers import Decision, FWWRegister, LWWRegister
 from mpreg_node.crdt.sequences import RGA
 from mpreg_node.crdt.value import Write
 
-AnyState: TypeAlias = (
-    LWWRegister | FWWRegister | MVRegister | PNCounter | ORSet | LWWMap | RGA | CustomMergeRegister | Decision
-)
+AnyState = LWWRegister | FWWRegister | MVRegister | PNCounter | ORSet | LWWMap | RGA | CustomMergeRegister | Decision
 
 STATES: dict[StatePolicy, type[AnyState]] = {state.policy: state for state in get_args(AnyState)}
 

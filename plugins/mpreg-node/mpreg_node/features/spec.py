@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from msgspec import Struct
 
@@ -43,9 +43,9 @@ if TYPE_CHECKING:
 
 FeatureT = TypeVar("FeatureT", bound=Feature)
 
-FindStrategy: TypeAlias = Callable[[Family, str], Any]
+type FindStrategy = Callable[[Family, str], Any]
 
-Answer: TypeAlias = Callable[[Any], None]
+Answer = Callable[[Any], None]
 """Completion callback of one call. An `MpregError` as the result means that the call failed."""
 
 _NOT_GIVEN: Any = None
@@ -148,7 +148,7 @@ class FeatureSpec(Generic[FeatureT]):  # noqa: UP046  # `get_type_hints` would m
     watch: Callable[[Any, Any], Any] | None = None
 
 
-AnyFeatureSpec: TypeAlias = FeatureSpec[Any]
+AnyFeatureSpec = FeatureSpec[Any]
 
 OPERATIONS = "operations"
 """The feature that gives operators their view of a federation. `NodeApi` has methods for it."""

@@ -1,6 +1,6 @@
 """Actions: the output of a step. The driver executes them in order, and the node does not wait for them."""
 
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import Struct, structs
 
@@ -119,7 +119,5 @@ class Resolve(Struct, frozen=True):
     hosts: tuple[str, ...]
 
 
-Action: TypeAlias = (
-    Transmit | WriteRecord | Occurrence | Invoke | Abandon | PassPart | CheckHealth | AskOutside | Resolve
-)
+type Action = Transmit | WriteRecord | Occurrence | Invoke | Abandon | PassPart | CheckHealth | AskOutside | Resolve
 """Everything that a driver must execute. It passes an `Occurrence` to observers."""

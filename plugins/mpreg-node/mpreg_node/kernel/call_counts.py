@@ -8,7 +8,6 @@ The steps follow the wall clock, so that those of all nodes can be added up. Not
 from bisect import bisect_left
 from collections import defaultdict
 from math import floor, log2
-from typing import TypeAlias
 
 from msgspec import Struct, msgpack
 
@@ -26,10 +25,10 @@ BATCH_NS = 100 * NS_PER_MS
 OTHERS = "mpreg.other"
 """Stands for the names beyond `CALL_GROUPS_MAX`."""
 
-CallKey: TypeAlias = tuple[str, tuple[str, str], str, str, str]
+type CallKey = tuple[str, tuple[str, str], str, str, str]
 """The service, the caller's node and name, the node at which the call ended, the instance there, and the error code."""
 
-Histogram: TypeAlias = dict[int, int]
+type Histogram = dict[int, int]
 """Calls by latency, in the buckets of `Traffic.latencies`."""
 
 EXACT, WITHOUT_NAMES, WITHOUT_NODES, WITHOUT_SERVICE = range(4)

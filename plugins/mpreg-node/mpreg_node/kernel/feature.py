@@ -5,7 +5,7 @@ others (`features/spec.py`).
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from msgspec import Struct
 
@@ -19,7 +19,7 @@ from mpreg_node.kernel.timers import Timed
 from mpreg_node.kernel.topics import Topic
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
-OnFrame: TypeAlias = Callable[[NodeId, Endpoint, Any], None]
+type OnFrame = Callable[[NodeId, Endpoint, Any], None]
 """Arguments: the sender's id as the frame claims it, the connection on which it came, and the message."""
 
 
@@ -34,7 +34,7 @@ class Channel(NamedTuple):
 CONTROL = Channel(CONTROL_CHANNEL, ("membership", "gossip"))
 """The channel that the kernel shares with features."""
 
-OnEvent: TypeAlias = Callable[[Any, Any], object]
+type OnEvent = Callable[[Any, Any], object]
 """Arguments: the pool in which something happened (None: the whole node), and the event."""
 
 

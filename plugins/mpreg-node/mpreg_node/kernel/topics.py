@@ -1,7 +1,7 @@
 """Dispatch of gossip items by topic. A key's first segment selects the handler and the version order."""
 
 from collections.abc import Callable, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from mpreg_core.contracts.events import Delivered
 from mpreg_core.contracts.gossip import Item
@@ -15,7 +15,7 @@ UNREADABLE = (*DECODE_ERRORS, ValueError)
 """Exceptions that decoding another node's item may raise."""
 
 
-Version: TypeAlias = tuple[int, int]
+type Version = tuple[int, int]
 """Version of a record: its owner's process run, and a sequence number within that run."""
 
 

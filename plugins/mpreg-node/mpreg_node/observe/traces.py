@@ -105,7 +105,7 @@ def _context(trace: str) -> Context:
     return _propagator.extract({_TRACE_PARENT: trace})
 
 
-def exporting(config: "NodeConfig") -> "SdkTracerProvider":
+def exporting(config: NodeConfig) -> SdkTracerProvider:
     """Create the tracer provider with the configured OTLP exporter. Raises `ConfigError` for a wrong variable."""
     from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
     from opentelemetry.sdk.resources import OTELResourceDetector, Resource
@@ -133,7 +133,7 @@ def exporting(config: "NodeConfig") -> "SdkTracerProvider":
     return provider
 
 
-async def close(provider: "SdkTracerProvider") -> None:
+async def close(provider: SdkTracerProvider) -> None:
     """Export the last spans, but do not wait for long for a collector that does not answer."""
     ending = Thread(target=provider.shutdown, daemon=True)
     ending.start()

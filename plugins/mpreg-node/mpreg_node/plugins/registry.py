@@ -41,7 +41,7 @@ class Found:
     distribution: str
     version: str
     load: Callable[[], object] = field(compare=False, repr=False)
-    entry: "EntryPoint | None" = field(default=None, compare=False, repr=False)
+    entry: EntryPoint | None = field(default=None, compare=False, repr=False)
 
     @property
     def source(self) -> str:
@@ -58,7 +58,7 @@ class Loaded:
 
     found: Found
     specs: tuple[Provided, ...] = ()
-    commands: "Callable[[], Sequence[CommandSpec] | Typer] | None" = None
+    commands: Callable[[], Sequence[CommandSpec] | Typer] | None = None
     observe: Callable[[Occurrence], None] | None = None
 
     @property

@@ -6,7 +6,6 @@ option written for another strategy, which the strategy selected by a higher lay
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from msgspec import Struct, structs
 
@@ -27,7 +26,7 @@ TIERS: dict[str, PoolTier] = {"global": "global", "regional": "regional", "local
 FAMILY_WORDS: dict[str, Family] = {**{family: family for family in SECTION_OF}, "membership": "failure_detector"}
 """Word -> family: each family's own name and its section's."""
 
-Selected: TypeAlias = Mapping[tuple[PoolTier | None, Family], str]
+type Selected = Mapping[tuple[PoolTier | None, Family], str]
 """Strategy names by (tier, family); tier None stands for every tier that is not named itself."""
 
 HANDED_ON: tuple[tuple[str, str, Family, str], ...] = (
@@ -43,7 +42,7 @@ HANDED_ON: tuple[tuple[str, str, Family, str], ...] = (
 """(section, key, family, option): a key outside the family's section that is its strategy's option, if it has that."""
 
 
-PoolStrategies: TypeAlias = Mapping[Family, Chosen]
+type PoolStrategies = Mapping[Family, Chosen]
 """The strategies of a pool, by family."""
 
 

@@ -4,7 +4,7 @@ import inspect
 import re
 from functools import reduce
 from operator import or_
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -24,7 +24,7 @@ _WIRE_MAX = 65_535
 SAMPLES_MIN = 3
 
 
-Provided: TypeAlias = (
+type Provided = (
     AnySpec
     | ServiceSpec[Any]
     | MergePolicySpec

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import anyio
 from anyio.abc import TaskGroup, TaskStatus
@@ -55,13 +55,13 @@ from mpreg_node.storage.group_commit import JournalWriter
 if TYPE_CHECKING:  # most nodes have no keys, and need no cryptography
     from mpreg_node.security.datagram_cipher import DatagramCipher
 
-Waiter: TypeAlias = OneShot[Any]
+type Waiter = OneShot[Any]
 """The outcome of one command."""
 
-Answer: TypeAlias = Callable[[Any], None]
+type Answer = Callable[[Any], None]
 """Completion callback of one command. An `MpregError` as the result means that the command failed."""
 
-AnswerBy: TypeAlias = Callable[[Endpoint, Plane, bytes], None]
+type AnswerBy = Callable[[Endpoint, Plane, bytes], None]
 
 logger = logging.getLogger("mpreg.node")
 
@@ -106,7 +106,7 @@ class Driver:
         transport: Transport,
         journal: JournalWriter,
         on_occurrences: Callable[[list[Occurrence]], None],
-        seals: "DatagramCipher | None" = None,
+        seals: DatagramCipher | None = None,
         callers: Callers | None = None,
     ) -> None:
         self._make_core = make_core

@@ -184,7 +184,7 @@ class Transports:
 class TransportSink:
     """The `FrameSink` of one transport among several. It drops evidence about peers that use another transport."""
 
-    def __init__(self, driver: "Driver", transports: Transports, transport: Transport) -> None:
+    def __init__(self, driver: Driver, transports: Transports, transport: Transport) -> None:
         self._driver = driver
         self._transports = transports
         self._transport = transport
@@ -205,7 +205,7 @@ class TransportSink:
 class RelaySink(TransportSink):
     """The `FrameSink` of a relay."""
 
-    def __init__(self, driver: "Driver", transports: Transports, relay: Relay) -> None:
+    def __init__(self, driver: Driver, transports: Transports, relay: Relay) -> None:
         super().__init__(driver, transports, relay.transport)
         self._relay = relay
         self.on_frames = self._take

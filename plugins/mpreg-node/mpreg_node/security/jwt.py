@@ -75,7 +75,7 @@ class Tokens:
         revoked_file: str | None = None,
         listed_roles_only: bool = False,
         roles_claim: Sequence[str] = (),
-        provider: "IssuerKeys | None" = None,
+        provider: IssuerKeys | None = None,
         with_grants: Collection[str] = (),
         previous_secrets: Sequence[str] = (),
         revoked: Collection[str] = (),

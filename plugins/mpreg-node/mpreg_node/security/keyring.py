@@ -12,7 +12,6 @@ fingerprint for ever, because configuration files may still have it.
 
 from collections.abc import Sequence
 from hashlib import blake2b
-from typing import TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -43,7 +42,7 @@ class Secret(Struct, frozen=True, omit_defaults=True):
         )
 
 
-Keyring: TypeAlias = dict[str, Secret]
+type Keyring = dict[str, Secret]
 """Fingerprint -> secret."""
 
 

@@ -53,7 +53,7 @@ class Revocations(NamedTuple):
     may_be_cut: bool = False
 
 
-def public_keys(file: str | None) -> "KeySet":
+def public_keys(file: str | None) -> KeySet:
     """The public keys in a JSON Web Key Set (RFC 7517). Raises `ConfigError`."""
     from joserfc.jwk import KeySet  # revocations need no extra `jwt`
 

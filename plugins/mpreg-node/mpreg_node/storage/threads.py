@@ -5,15 +5,15 @@ from contextlib import suppress
 from errno import EAGAIN
 from queue import SimpleQueue
 from threading import Thread
-from typing import Self, TypeAlias
+from typing import Self
 
 import anyio
 from anyio.abc import TaskGroup
 
 from mpreg_core.sockets import from_any_thread
 
-Then: TypeAlias = Callable[[Exception | None], object]
-Call: TypeAlias = tuple[Then, Callable[..., object], tuple[object, ...]]
+type Then = Callable[[Exception | None], object]
+type Call = tuple[Then, Callable[..., object], tuple[object, ...]]
 
 
 class DiskThreads:

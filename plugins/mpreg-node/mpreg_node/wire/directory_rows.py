@@ -16,7 +16,7 @@ Only a service whose balancer may read them, or whose instances report named num
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 from msgspec import Meta, Struct, msgpack, structs
 
@@ -32,16 +32,16 @@ SERVICE, WANTED, BREAKDOWN, INSTANCE, MOVING, COUNT = "s", "w", "b", "i", "m", "
 IDENTITY = ""
 """The dimension that tells instances apart, by values from `identity`. No tag has this name."""
 
-Dimensions: TypeAlias = tuple[Name, ...]
-Labels: TypeAlias = tuple[tuple[Name, str | None], ...]
+type Dimensions = tuple[Name, ...]
+type Labels = tuple[tuple[Name, str | None], ...]
 """A value for each of some dimensions, sorted. None stands for a tag that the instances lack."""
 
 
 REASON_CHARACTERS_MAX = 160
 CAPACITY_MAX = 1e24
 
-Capacity: TypeAlias = Annotated[float, Meta(ge=0, le=CAPACITY_MAX)]
-MeanLoad: TypeAlias = Annotated[
+type Capacity = Annotated[float, Meta(ge=0, le=CAPACITY_MAX)]
+type MeanLoad = Annotated[
     tuple[tuple[LoadName, LoadValue, Annotated[int, Meta(ge=1, le=COUNT_MAX)]], ...], Meta(max_length=LOAD_NAMES_MAX)
 ]
 """Each name with its mean, and the number of instances that report it."""
@@ -100,7 +100,7 @@ class Holder(Struct, frozen=True, array_like=True, gc=False):
     kind: InstanceKind
 
 
-Groups: TypeAlias = tuple[InstanceGroup, ...]
+type Groups = tuple[InstanceGroup, ...]
 
 encode = msgpack.Encoder().encode
 decode_groups = msgpack.Decoder(Groups).decode

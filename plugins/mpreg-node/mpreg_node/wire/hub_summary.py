@@ -7,7 +7,7 @@ into its own, without the ids, so that every node knows the other hubs.
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any
 
 from msgspec import Meta, Struct, msgpack, structs
 
@@ -25,7 +25,7 @@ CORE_PROTOCOL_NAME = "mpreg.core"
 COUNT_MAX = 1 << 40
 """More instances than there can be. The sum of many such counts still fits into a message."""
 
-Count: TypeAlias = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
+type Count = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
 
 
 WORD_MAX = 1 << 31

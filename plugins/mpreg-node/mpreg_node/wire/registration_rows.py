@@ -5,7 +5,7 @@ any. A registration with few and short tags, and without checks or an owner, has
 """
 
 from collections.abc import Collection, Mapping
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any
 from zlib import crc32
 
 from msgspec import Meta, Struct, msgpack
@@ -22,7 +22,7 @@ VERSION_MAX = 1 << 62
 DETAILS = "+"
 """If one table has both rows, the key of the second is this and the id. No id begins so."""
 
-Version: TypeAlias = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
+type Version = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
 
 
 class Header(Struct, frozen=True):

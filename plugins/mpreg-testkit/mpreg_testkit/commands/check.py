@@ -71,7 +71,7 @@ def _option(text: str) -> tuple[str, Any]:
     return name, json_or_text(value)
 
 
-def _checked(name: str, spec: "Checked", options: dict[str, Any], deep: bool, thin_link: bool) -> dict[str, Any]:
+def _checked(name: str, spec: Checked, options: dict[str, Any], deep: bool, thin_link: bool) -> dict[str, Any]:
     """Check one strategy in a subprocess with a time limit, because it is untrusted code."""
     from mpreg_testkit.conformance.spec_lookup import family_of
 
@@ -117,7 +117,7 @@ def _exit(number: int, frame: object) -> NoReturn:
     raise SystemExit(128 + number)
 
 
-def _aborted_report(spec: "Checked", why: str) -> dict[str, Any]:
+def _aborted_report(spec: Checked, why: str) -> dict[str, Any]:
     """The report on a strategy that did not let the checks end."""
     from mpreg_testkit.conformance.report import Finding, Report
     from mpreg_testkit.conformance.spec_lookup import family_of

@@ -200,11 +200,11 @@ class Wanted(NamedTuple):
     name: str
     shape: str
     specs: tuple[str, ...]
-    plan: "Plan"
+    plan: Plan
     latency_options: tuple[str, ...] = ()
 
 
-def _latency(file: Path | None, name: str | None) -> tuple["LatencyMatrix | None", tuple[str, ...]]:
+def _latency(file: Path | None, name: str | None) -> tuple[LatencyMatrix | None, tuple[str, ...]]:
     """The matrix, and the options that name it. Raises `InvalidInputError`."""
     from mpreg_core import InvalidInputError
     from mpreg_testkit import read_latency
@@ -230,8 +230,8 @@ def plan(
     seed: int,
     duration_s: float,
     faults: str,
-    latency: "LatencyMatrix | None" = None,
-) -> "Plan":
+    latency: LatencyMatrix | None = None,
+) -> Plan:
     """Build the plan of a run. Raises `InvalidInputError`, `ConfigError` or `PluginError`."""
     from mpreg_core import InvalidInputError
     from mpreg_testkit import Fleet, Plan, installed_parts, parse_faults, parse_shape
@@ -248,7 +248,7 @@ def plan(
     return Plan(parts, numbers, seed, duration_s, parse_faults(faults, regions, seed, duration_s), latency)
 
 
-def _played(name: str, wanted: "Plan", *, records: bool) -> "Outcome":
+def _played(name: str, wanted: Plan, *, records: bool) -> Outcome:
     from mpreg_testkit.sim.scenario import Run
 
     with progress(name) as on_progress:
@@ -256,7 +256,7 @@ def _played(name: str, wanted: "Plan", *, records: bool) -> "Outcome":
 
 
 def _write(
-    outcomes: Sequence[tuple[str, "Outcome"]], as_json: bool, report: Path | None, again: str, *, compares: bool
+    outcomes: Sequence[tuple[str, Outcome]], as_json: bool, report: Path | None, again: str, *, compares: bool
 ) -> None:
     from mpreg_testkit.sim.report import figures, page
     from mpreg_testkit.sim.summary import comparison, summary
@@ -272,7 +272,7 @@ def _write(
         write_report(report, page(outcomes, again), again, {"runs": found})
 
 
-def replay(run: Wanted, config: str | None, faults: "Schedule") -> str:
+def replay(run: Wanted, config: str | None, faults: Schedule) -> str:
     """The one command that gives the same run again."""
     seed, duration_s = run.plan.seed, run.plan.duration_s
     words = ["mpreg", "simulate", "--shape", run.shape, "--seed", str(seed), "--duration", f"{duration_s:g}"]
@@ -284,7 +284,7 @@ def replay(run: Wanted, config: str | None, faults: "Schedule") -> str:
     return shlex.join(words)
 
 
-def _explain(name: str, outcome: "Outcome", run: Wanted, config: str | None) -> None:
+def _explain(name: str, outcome: Outcome, run: Wanted, config: str | None) -> None:
     """Report the violated invariants, and the minimal faults that reproduce them."""
     from mpreg_testkit.sim.shrink import shrunk
 

@@ -4,7 +4,6 @@ import shlex
 from collections.abc import Sequence
 from importlib import import_module
 from importlib.metadata import EntryPoint, PackageNotFoundError, distribution, entry_points
-from typing import TypeAlias
 
 import msgspec
 from msgspec import Struct
@@ -25,7 +24,7 @@ from mpreg_testkit.conformance.report import Kind
 
 GROUP = "mpreg.v1"
 
-Checked: TypeAlias = AnySpec | MergePolicySpec | AnyGatewayRouteSpec
+type Checked = AnySpec | MergePolicySpec | AnyGatewayRouteSpec
 """A spec that the kit has checks for."""
 
 CHECKED = (StrategySpec, MergePolicySpec, GatewayRouteSpec)

@@ -2,13 +2,13 @@
 
 from collections.abc import Callable, Sequence
 from itertools import compress
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from unicodedata import normalize
 
 MISSING = "-"
 """The cell of a value that is missing, as in access logs. JSON's `null` becomes this too."""
 
-Choices: TypeAlias = Sequence[Sequence[str]]
+type Choices = Sequence[Sequence[str]]
 """Lists of names. The first one that a file has in full is read, and an error is about the last."""
 
 

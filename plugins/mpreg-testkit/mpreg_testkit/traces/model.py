@@ -1,9 +1,9 @@
 """The requests of a trace, the instances that serve them, and their results."""
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
-Pairs: TypeAlias = tuple[tuple[str, str], ...]
+type Pairs = tuple[tuple[str, str], ...]
 
 
 class Request(NamedTuple):

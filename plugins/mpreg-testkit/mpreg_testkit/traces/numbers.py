@@ -6,11 +6,11 @@
 import re
 from collections.abc import Sequence
 from math import isfinite
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from mpreg_testkit.traces.columns import Column, shown
 
-Mark: TypeAlias = Literal["point", "comma"]
+type Mark = Literal["point", "comma"]
 
 _SPACES = " '\N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}\N{THIN SPACE}\N{RIGHT SINGLE QUOTATION MARK}"
 _SIGNS: dict[Mark, tuple[str, str]] = {"point": (".", "," + _SPACES), "comma": (",", "." + _SPACES)}

@@ -104,7 +104,7 @@ def member(id: str, status: str = "alive") -> Member:
 
 
 class FakeState:
-    def __init__(self, node: "FakeNode") -> None:
+    def __init__(self, node: FakeNode) -> None:
         self.entries: dict[tuple[str, str], StateEntry] = {}
         self.log: list[StateChange] = []
         self.oldest = 0

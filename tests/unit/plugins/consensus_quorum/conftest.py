@@ -56,7 +56,7 @@ class Checker:
         self.latest: dict[str, int] = {}
         self.floors: dict[str, dict[str, int]] = {}
 
-    def on_decided(self, process: "Process", event: Decided) -> None:
+    def on_decided(self, process: Process, event: Decided) -> None:
         if event.status != "committed":
             count = process.ended.setdefault(event.proposal, 0)
             process.ended[event.proposal] = count + 1
@@ -88,7 +88,7 @@ class Checker:
     def on_read(self, read: str) -> None:
         self.floors[read] = dict(self.latest)
 
-    def on_read_done(self, process: "Process", event: ReadDone) -> None:
+    def on_read_done(self, process: Process, event: ReadDone) -> None:
         for key, floor in self.floors[event.read].items():
             if event.ok and process.applied.get(key, 0) < floor:
                 self.complaints.append(f"stale read {event.read}: {key} at {process.applied.get(key, 0)} < {floor}")

@@ -57,22 +57,22 @@ class Story:
         self.solo = solo
         self.effects: list[Any] = []
 
-    def do(self, name: str, *arguments: Any) -> "Story":
+    def do(self, name: str, *arguments: Any) -> Story:
         self.effects += self.solo.call(name, *arguments)
         return self
 
-    def propose(self, name: str, seconds: float = 10, key: str = "k", **more: Any) -> "Story":
+    def propose(self, name: str, seconds: float = 10, key: str = "k", **more: Any) -> Story:
         return self.do("on_proposal", Proposal(name, key, name.encode(), "me", 0, round(seconds * S), **more))
 
-    def hear(self, sender: str, message: Any) -> "Story":
+    def hear(self, sender: str, message: Any) -> Story:
         return self.do("on_message", sender, message)
 
-    def promise(self, *voters: str, accepted: Accepted | None = None, key: str = "k", instance: int = 1) -> "Story":
+    def promise(self, *voters: str, accepted: Accepted | None = None, key: str = "k", instance: int = 1) -> Story:
         for voter in voters:
             self.hear(voter, Promise(key, instance, self.ballot(key), accepted))
         return self
 
-    def vote(self, *voters: str, yes: bool = True, key: str = "k", instance: int = 1) -> "Story":
+    def vote(self, *voters: str, yes: bool = True, key: str = "k", instance: int = 1) -> Story:
         for voter in voters:
             self.hear(voter, Vote(key, instance, self.ballot(key), yes))
         return self
@@ -82,7 +82,7 @@ class Story:
         found: Ballot = self.solo.engine._proposer._campaigns[key].ballot
         return found
 
-    def wait(self, seconds: float) -> "Story":
+    def wait(self, seconds: float) -> Story:
         """Time passes, and whatever falls due is done."""
         end_ns = self.solo.now_ns + round(seconds * S)
         while (due_ns := self.solo.engine.next_deadline()) is not None and due_ns <= end_ns:

@@ -44,7 +44,7 @@ def command(
         say(f"nothing to add: each host of {file} has its directory in {out}")
 
 
-def _write(file: str, out: Path) -> tuple[list["Machine"], bool]:
+def _write(file: str, out: Path) -> tuple[list[Machine], bool]:
     """Write what is missing in `out`. Return the new machines, and whether the operator has new files."""
     from mpreg_cli.operate.init import output
     from mpreg_cli.operate.init.directory import WHOLE, finish, is_unused
@@ -90,7 +90,7 @@ def _print_operator_steps(out: Path) -> None:
   prometheus --config.file {directory}/{PROMETHEUS}""")
 
 
-def _print_steps(added: Sequence["Machine"], out: Path) -> None:
+def _print_steps(added: Sequence[Machine], out: Path) -> None:
     from mpreg_cli.operate.init.operator import OPERATOR
 
     root, width = quote(str(out)), max(len(it.host) for it in added)

@@ -87,7 +87,7 @@ def _quoted(text: str) -> str:
     return json.dumps(text, ensure_ascii=False)
 
 
-def load_authorization(config: str | None, sets: list[str] | None = None) -> "Authorization":
+def load_authorization(config: str | None, sets: list[str] | None = None) -> Authorization:
     """Return the roles of a configuration. Exit the program if it is invalid."""
     from mpreg_core import ConfigError
     from mpreg_node import authorization_of, load_config
@@ -105,7 +105,7 @@ def require_known(role: str, known: list[str]) -> None:
         raise typer.BadParameter(message, param_hint="--role")
 
 
-def _roles(authorization: "Authorization", claimed: list[str]) -> tuple[str, ...]:
+def _roles(authorization: Authorization, claimed: list[str]) -> tuple[str, ...]:
     """Return the roles of a token with these names. A built-in name that no token may have is a certificate's."""
     from mpreg_core import ROLES, Identity
 

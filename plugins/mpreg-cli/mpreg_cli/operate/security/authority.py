@@ -6,7 +6,6 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
-from typing import TypeAlias
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -20,7 +19,7 @@ from mpreg_node.security.authority import Authority, has_signed, key_pem, renewe
 
 PEM_BYTES_MAX = 1024 * 1024
 
-Record: TypeAlias = Callable[[x509.Certificate], None]
+type Record = Callable[[x509.Certificate], None]
 """Records a certificate before it is written. The CA can revoke only those that it has recorded."""
 
 

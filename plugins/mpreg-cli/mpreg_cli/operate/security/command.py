@@ -210,7 +210,7 @@ def _concerns_roles(path: str) -> bool:
     return bool(section) and section not in SECTIONS
 
 
-def _rotate(node: NodeHttp, ring: "RingName", path: Path, overlap_s: float) -> Answer:
+def _rotate(node: NodeHttp, ring: RingName, path: Path, overlap_s: float) -> Answer:
     """The new secret is saved before any node depends on it."""
     from mpreg_cli.operate.security.secrets_file import outdated_hosts, read_secrets, save_secret
 
@@ -255,7 +255,7 @@ def _call(node: NodeHttp, method: str, path: str, body: Answer = None) -> Answer
     return node.call(method, PATH + path, body=body, timeout_s=TIMEOUT_S_MAX)
 
 
-def _report(change: "Callable[[NodeHttp], Answer]", asked: Asked) -> None:
+def _report(change: Callable[[NodeHttp], Answer], asked: Asked) -> None:
     progress = show(change, _draw, asked)
     for ring in progress["rotating"]:
         say(
@@ -272,6 +272,6 @@ def _report(change: "Callable[[NodeHttp], Answer]", asked: Asked) -> None:
         raise SystemExit(NO)
 
 
-def _draw(progress: Answer) -> "RenderableType":
+def _draw(progress: Answer) -> RenderableType:
     rows = [(it["node"], it["state"], it["detail"]) for it in progress["nodes"]]
     return Rows(("NODE", "STATE", "DETAIL"), rows, fold=("DETAIL",))

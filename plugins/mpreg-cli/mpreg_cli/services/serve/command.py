@@ -231,13 +231,13 @@ def _routing_of(api: str, token: str, *tls_files: str) -> str:
     return routing
 
 
-async def _connected(connect: Callable[[], "Client"], serve: Callable[["Client"], Awaitable[int]]) -> int:
+async def _connected(connect: Callable[[], Client], serve: Callable[[Client], Awaitable[int]]) -> int:
     async with connect() as client:
         return await serve(client)
 
 
 async def _serve_requests(
-    client: "Client", service: str, program: list[str], answers_bytes: bool, tags: dict[str, str]
+    client: Client, service: str, program: list[str], answers_bytes: bool, tags: dict[str, str]
 ) -> None:
     import anyio
 
@@ -267,7 +267,7 @@ async def _serve_requests(
         raise refusals[0]
 
 
-async def _refusal(client: "Client") -> "MpregError":
+async def _refusal(client: Client) -> MpregError:
     """Wait until the hubs refuse this client for good, and return their error. Without a hub, it keeps waiting."""
     import anyio
 
@@ -283,7 +283,7 @@ async def _refusal(client: "Client") -> "MpregError":
                     return error
 
 
-async def _run(program: list[str], answers_bytes: bool, places: "anyio.CapacityLimiter", request: "Request") -> "Body":
+async def _run(program: list[str], answers_bytes: bool, places: anyio.CapacityLimiter, request: Request) -> Body:
     import anyio
     import msgspec
 

@@ -124,7 +124,7 @@ class CurrentAuthenticator:
         return self._current().problems(wall_ms)
 
     @property
-    def revoked(self) -> "RevokedCallers":
+    def revoked(self) -> RevokedCallers:
         return self._current().revoked
 
     @property

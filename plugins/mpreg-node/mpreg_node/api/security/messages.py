@@ -1,7 +1,5 @@
 """What nodes say to each other through the tunnel."""
 
-from typing import TypeAlias
-
 from msgspec import Struct
 
 from mpreg_core.contracts.members import Address
@@ -26,7 +24,7 @@ class Renew(Struct, frozen=True, tag=3):
     """Asks to renew the certificate of the handshake. The response is the new chain, as PEM."""
 
 
-Call: TypeAlias = Sync | Follow | Renew
+type Call = Sync | Follow | Renew
 
 
 class KnownNode(Struct, frozen=True, array_like=True):

@@ -61,7 +61,7 @@ class Security:
         node.add_handler(SECURITY_ISSUERS, self._list_issuers)
 
     @cached_property
-    def admission(self) -> "Admission":
+    def admission(self) -> Admission:
         from mpreg_node.api.security.admission import Admission
 
         return Admission(self._node, self._replica, self._visit_all)

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -45,7 +44,7 @@ SCOPES: dict[str, Scope] = {"global": "federation", "regional": "region", "local
 NAMED = 3
 """Most nodes that an error names as able to recover a pool."""
 
-Needs: TypeAlias = dict[str, tuple[int, int]]
+type Needs = dict[str, tuple[int, int]]
 """Limited resource -> the amount that a part of a backup needs, and the amount that is free."""
 
 

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -35,7 +35,7 @@ LATE_MS = 2_000
 ASKED_KEYS_MAX, ASKED_VOTERS_MAX = 500, 3
 ASK_NS = 3 * NS_PER_S
 
-Ages: TypeAlias = list[tuple[Scope, str, Natural, Natural]]
+type Ages = list[tuple[Scope, str, Natural, Natural]]
 """The scope and path of keys, each with the index and the age in milliseconds of its last decision."""
 
 

@@ -8,7 +8,6 @@ queue to which no route leads. `docs/decisions/0023-bindings.md` has the reasons
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
-from typing import TypeAlias
 
 from msgspec import Struct, msgpack
 
@@ -58,7 +57,7 @@ def _name_of(*parts: str) -> str:
     return BINDINGS + blake2b(msgpack.encode(parts), digest_size=12).hexdigest()
 
 
-Enqueue: TypeAlias = Callable[[Binding, MessageRecord, Callable[[object], None]], bool]
+type Enqueue = Callable[[Binding, MessageRecord, Callable[[object], None]], bool]
 """Makes a job of a message, and calls back with a result or an `MpregError`. False if another hub must do that."""
 
 

@@ -7,7 +7,6 @@ filter goes on in tables as the row `FILTER_KEY`.
 
 from collections.abc import Iterable
 from functools import cached_property, lru_cache
-from typing import TypeAlias
 
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
@@ -21,7 +20,7 @@ FILTER_KEY = ""
 KEYS_CACHED_MAX = 16_384
 """Size of the cache of parsed keys. A node parses each key several times, and all nodes of a process share it."""
 
-Interest: TypeAlias = tuple[str, str]
+type Interest = tuple[str, str]
 
 
 def key_of(pattern: str, queue: str) -> str:

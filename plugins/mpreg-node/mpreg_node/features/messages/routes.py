@@ -1,13 +1,12 @@
 """The routing table for messages in one pool: the interests of its members, indexed by pattern."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import TypeAlias
 
 from mpreg_client.messages.trie import TopicTrie
 from mpreg_core.ids import NodeId
 from mpreg_node.features.messages.interests import FILTER_KEY, Filter, read_key
 
-Entry: TypeAlias = tuple[str, NodeId] | dict[str, dict[NodeId, None]]
+type Entry = tuple[str, NodeId] | dict[str, dict[NodeId, None]]
 """The members that have one pattern, by queue group. Most patterns have one, and a pair takes an eighth of the room."""
 
 

@@ -1,7 +1,6 @@
 """Spool of the at-least-once messages that a node holds, and its journal records."""
 
 from collections.abc import Iterable, Iterator
-from typing import TypeAlias
 
 from msgspec import Struct, field, msgpack
 
@@ -11,7 +10,7 @@ from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import CUSTODY_BYTES_MAX, CUSTODY_MESSAGES_MAX
 from mpreg_node.features.messages.records import MessageRecord
 
-Key: TypeAlias = tuple[str, str]
+type Key = tuple[str, str]
 """A message's id and a queue group, which is empty for the plain subscribers."""
 
 

@@ -2,7 +2,7 @@
 
 from collections import OrderedDict
 from itertools import count
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from mpreg_client.messages.trie import TopicTrie
 from mpreg_client.wire.arguments import check_pattern
@@ -11,7 +11,7 @@ from mpreg_core.limits import SUBSCRIPTIONS_MAX
 from mpreg_node.features.messages.interests import Interest
 from mpreg_node.features.messages.records import TOPIC_CHARACTERS_MAX
 
-Turns: TypeAlias = OrderedDict[int, int]
+type Turns = OrderedDict[int, int]
 """The subscribers of one interest: token -> the number of its last turn, the lowest first."""
 
 

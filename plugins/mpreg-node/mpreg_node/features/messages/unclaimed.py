@@ -10,7 +10,6 @@ the hub, so that programs can publish while their hub restarts.
 
 from bisect import insort
 from collections.abc import Callable
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -36,7 +35,7 @@ class Taken(Struct, frozen=True):
     receivers: int
 
 
-PublishCallback: TypeAlias = Callable[[Taken | MpregError], None]
+type PublishCallback = Callable[[Taken | MpregError], None]
 
 
 class HeldMessage(Struct, frozen=True):

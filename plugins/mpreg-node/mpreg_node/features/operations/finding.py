@@ -1,7 +1,7 @@
 """A finding as nodes exchange it: a text for people, and typed subjects for the rules."""
 
 from collections.abc import Iterable, Sequence
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
@@ -26,7 +26,7 @@ OTHER_SERVICES = "mpreg.other"
 SUBJECTS_MAX = 16
 """Most subjects of a finding. A cause that concerns only a further one is listed beside the finding, not above it."""
 
-SubjectType: TypeAlias = Literal["node", "service", "pool", "region", "port", "host", "expired_host", "setting"]
+type SubjectType = Literal["node", "service", "pool", "region", "port", "host", "expired_host", "setting"]
 """A `port` is `HOST:PORT`. An `expired_host` has shown an expired certificate."""
 
 

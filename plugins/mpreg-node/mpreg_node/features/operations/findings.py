@@ -10,7 +10,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, islice, zip_longest
-from typing import Annotated, NamedTuple, TypeAlias
+from typing import Annotated, NamedTuple
 
 from msgspec import Meta, structs
 from msgspec.structs import replace
@@ -77,7 +77,7 @@ LINKS_MAX = 64
 
 LOST = ("lost_nodes", "lost_clusters")
 
-MovedInstances: TypeAlias = dict[str, set[str]]
+type MovedInstances = dict[str, set[str]]
 """For each failed hub, the keys of its instances that another hub has advertised since."""
 
 

@@ -5,7 +5,7 @@ name is the kind.
 """
 
 from collections.abc import Iterable
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_node.features.operations.finding import (
@@ -22,7 +22,7 @@ from mpreg_node.features.operations.finding import (
     shortened,
 )
 
-Cause: TypeAlias = Literal["certificate", "link", "partition", "dead", "port", "latency", "instances", "errors"]
+type Cause = Literal["certificate", "link", "partition", "dead", "port", "latency", "instances", "errors"]
 
 NETWORK: tuple[Cause, ...] = ("certificate", "link", "partition")
 """These make a running node look dead, so the remedies of their symptoms would not help."""

@@ -6,7 +6,6 @@ as left.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import TypeAlias
 
 from msgspec import Struct, structs
 
@@ -16,7 +15,7 @@ from mpreg_core.names import Name
 from mpreg_node.kernel.hierarchy.roster import has_joined
 from mpreg_node.kernel.pool_stack import PoolStack
 
-RunVersion: TypeAlias = tuple[Natural, Natural]
+type RunVersion = tuple[Natural, Natural]
 """Start time of a process run by its own clock, and its incarnation. The higher one is later."""
 
 NO_RUN: RunVersion = (0, 0)

@@ -9,13 +9,12 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from difflib import get_close_matches
 from itertools import accumulate
-from typing import TypeAlias
 
 from mpreg_core import BODY, PARTS, LossView, NodeId, NotFoundError, ToleranceView
 from mpreg_core.api.tolerance import FailureDomain
 from mpreg_node.features.operations.layout import InstancePlace, Layout, NodePlace, PoolLayout
 
-Part: TypeAlias = tuple[FailureDomain, str]
+type Part = tuple[FailureDomain, str]
 
 DOMAINS: tuple[FailureDomain, ...] = ("region", "zone", "node")
 

@@ -7,7 +7,7 @@ get no traffic, and `/health` answers 503. Draining overrides both.
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from mpreg_core.api.identity import WARNING_S_MAX, warning_s
 from mpreg_core.api.messages import Json
@@ -122,10 +122,10 @@ class Observed:
     """Journals that have lost acknowledged records."""
 
 
-Finding: TypeAlias = tuple[Health, str]
+type Finding = tuple[Health, str]
 """Severity and reason of one problem."""
 
-CheckResult: TypeAlias = tuple[dict[str, Json], list[Finding]]
+type CheckResult = tuple[dict[str, Json], list[Finding]]
 """A check's details, and the problems that it found."""
 
 

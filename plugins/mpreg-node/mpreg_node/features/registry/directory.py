@@ -20,7 +20,7 @@ Reported load changes all the time. So it is passed on at a bounded rate, and no
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec import structs
 
@@ -87,7 +87,7 @@ RECENT_MAX = 256
 """Changes that `changed_since` can list."""
 
 
-Sources: TypeAlias = list[tuple[Member, Mapping[str, bytes]]]
+type Sources = list[tuple[Member, Mapping[str, bytes]]]
 
 
 class Advertisement(NamedTuple):

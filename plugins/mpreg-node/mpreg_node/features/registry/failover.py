@@ -9,7 +9,7 @@ a prepared query of Consul's is. Its value names groups of regions; the first wi
 """
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -17,9 +17,9 @@ from mpreg_core.ids import Region
 
 LOCAL = "local"
 
-_Name: TypeAlias = Annotated[Region, Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")]
-_Weight: TypeAlias = Annotated[float, Meta(gt=0, le=1e6)]
-RegionWeights: TypeAlias = Annotated[dict[_Name, _Weight], Meta(min_length=1, max_length=64)]
+type _Name = Annotated[Region, Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")]
+type _Weight = Annotated[float, Meta(gt=0, le=1e6)]
+type RegionWeights = Annotated[dict[_Name, _Weight], Meta(min_length=1, max_length=64)]
 
 
 class Failover(Struct, frozen=True, forbid_unknown_fields=True):

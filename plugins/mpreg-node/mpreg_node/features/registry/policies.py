@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any
 
 from msgspec import UNSET, Meta, Struct, UnsetType, ValidationError, convert
 
@@ -14,7 +14,7 @@ from mpreg_core.errors import InvalidInputError
 from mpreg_core.limits import SPLIT_SHARES_MAX, TAGS_MAX
 from mpreg_node.features.registry.failover import Failover
 
-CheckBalancer: TypeAlias = Callable[["ServicePolicy"], None]
+type CheckBalancer = Callable[[ServicePolicy], None]
 """Raises `InvalidInputError` if this node cannot use a policy's balancer."""
 
 

@@ -6,7 +6,7 @@ The public type of a registered instance is `Cluster`. Events, messages and metr
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
@@ -46,10 +46,10 @@ NO_COMMANDS = (
     "command health checks are disabled on this hub; set hubs.check_commands in its configuration to allow them"
 )
 
-Removal: TypeAlias = Literal["deregistered", "expired", "released"]
+type Removal = Literal["deregistered", "expired", "released"]
 """Reason for a removal. `released`: this hub dropped its copy, and another hub is authoritative."""
 
-Observer: TypeAlias = Callable[[Cluster | None, Cluster | None, Removal | None], None]
+type Observer = Callable[[Cluster | None, Cluster | None, Removal | None], None]
 """Called with an instance before and after a change, and the reason if it was removed."""
 
 

@@ -6,7 +6,7 @@ loop for ever.
 """
 
 from collections.abc import Callable, Iterator
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from msgspec import Struct, msgpack, structs
 
@@ -21,7 +21,7 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.topics import OwnRecord, Topic, Version
 
-Counts: TypeAlias = Callable[[PoolStack, NodeId], bool]
+type Counts = Callable[[PoolStack, NodeId], bool]
 """`is_present` or `is_expected`: which members count."""
 
 

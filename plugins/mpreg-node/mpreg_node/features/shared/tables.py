@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import dropwhile
 from sys import intern
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct, field
 
@@ -70,8 +70,8 @@ UNCONFIRMED_MAX = 256
 ROW_BYTES = 128
 """The memory that a row takes beside its key and its value."""
 
-Key: TypeAlias = Annotated[str, Meta(max_length=1024)]
-Changes: TypeAlias = dict[Key, bytes | None]
+type Key = Annotated[str, Meta(max_length=1024)]
+type Changes = dict[Key, bytes | None]
 """Key -> the new row, or None if the row is removed."""
 
 
@@ -177,10 +177,10 @@ class Export(Rows):
         return list(dict.fromkeys(key for _, keys in since for key in keys))
 
 
-Subscribes: TypeAlias = Callable[[PoolTier, Member, Member], bool]
+type Subscribes = Callable[[PoolTier, Member, Member], bool]
 """Arguments: the tier of the pool, the writer, another member. True if that member gets the writer's table."""
 
-OnChange: TypeAlias = Callable[[PoolStack, NodeId, Mapping[str, bytes | None]], None]
+type OnChange = Callable[[PoolStack, NodeId, Mapping[str, bytes | None]], None]
 """Arguments: the pool, the writer, and for each key that changed the row that it had before.
 
 If the writer has restarted, its copy is gone from `Table.replicas`, and all its rows have changed.

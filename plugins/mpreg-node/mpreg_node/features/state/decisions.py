@@ -19,7 +19,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from heapq import heappop, heappush
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 from msgspec import Struct, structs
@@ -164,7 +164,7 @@ class Deferrable(Struct, order=True, gc=False):
         return self.end_ns - now_ns <= self.reserve_ns
 
 
-Answer: TypeAlias = Callable[[Struct | MpregError], None]
+type Answer = Callable[[Struct | MpregError], None]
 
 _decrees = msgspec.msgpack.Decoder(Decree)
 

@@ -8,7 +8,7 @@ at the start, and is not listed, is complete.
 """
 
 from collections.abc import Callable
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from msgspec import msgpack
 
@@ -25,7 +25,7 @@ from mpreg_node.kernel.state import NodeState
 
 JOURNAL = "restores"
 
-Progress: TypeAlias = Literal["comparing", "no_source", "complete"]
+type Progress = Literal["comparing", "no_source", "complete"]
 """With `no_source`, the last comparison has reached no member that has all keys."""
 
 _incomplete = msgpack.Decoder(list[tuple[Scope, str, Stamp]])

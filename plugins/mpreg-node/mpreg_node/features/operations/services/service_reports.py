@@ -5,7 +5,7 @@ nodes without instances.
 """
 
 from collections.abc import Iterable
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -14,7 +14,7 @@ from mpreg_core.names import Name
 
 REPORTS_MAX = 128
 
-Rate: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
+type Rate = Annotated[float, Meta(ge=0, le=1e9)]
 
 
 class ServiceReport(Struct, frozen=True, array_like=True):

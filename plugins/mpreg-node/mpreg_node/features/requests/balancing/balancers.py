@@ -6,7 +6,7 @@ it has swapped to, else the configured one. mpreg's own services always have the
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from msgspec import Struct, ValidationError, convert
 
@@ -28,7 +28,7 @@ from mpreg_node.kernel.feature import Feature, Problem
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 
-BalancerRunner: TypeAlias = Balancer
+type BalancerRunner = Balancer
 """A balancer that keeps the contract and never raises: the default itself, or another one behind a guard."""
 
 DEFAULT = part_of(Chosen(SPEC, SPEC.options(), "mpreg-balancer-nearest"))

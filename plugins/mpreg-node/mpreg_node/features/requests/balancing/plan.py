@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, groupby
 from math import inf, sqrt
 from operator import attrgetter
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -38,7 +38,7 @@ SILENCES_TO_SPILL = 2
 SAME_RTT_NS = 2 * NS_PER_MS
 """Round-trip times within this margin count as equal. The great-circle distance then decides."""
 
-Priority: TypeAlias = tuple[int, float, float]
+type Priority = tuple[int, float, float]
 """Rank, round-trip time in ns and distance in km. Lower is preferred."""
 
 

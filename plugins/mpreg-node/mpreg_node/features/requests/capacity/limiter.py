@@ -8,7 +8,7 @@ in flight then is its known capacity, which grows again with time. A node that h
 so that time stops while its notices (`room_notices.py`) and replies stay away.
 """
 
-from typing import Literal, Protocol, TypeAlias
+from typing import Literal, Protocol
 
 from mpreg_core.api.catalog import Concurrency
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
@@ -16,7 +16,7 @@ from mpreg_node.features.requests.capacity.adaptive_limit import UNLIMITED, Adap
 from mpreg_node.features.requests.capacity.parallelism import TRACKED_NS, Parallelism
 from mpreg_node.kernel.state import NodeState
 
-Shed: TypeAlias = Literal["", "busy", "full"]
+type Shed = Literal["", "busy", "full"]
 """Why a backend does not take a request, or empty. One that is `busy` would, after a wait."""
 
 GROWTH_NS, GROWTH_SHARE, KNOWN_NS = 100 * NS_PER_MS, 0.125, 2 * NS_PER_S

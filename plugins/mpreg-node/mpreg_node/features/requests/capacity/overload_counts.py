@@ -4,16 +4,16 @@ Only a request's first node counts it, when it ends. So it counts once, however 
 """
 
 from collections import Counter
-from typing import Literal, TypeAlias, get_args
+from typing import Literal, get_args
 
 from mpreg_core.names import INTERNAL, PARTS
 from mpreg_core.units import NS_PER_S
 
-ShedOutcome: TypeAlias = Literal["refused", "moved", "cross_region"]
+ShedOutcome = Literal["refused", "moved", "cross_region"]
 """The caller got `overloaded`, another instance in the region took the request, or one in another region did."""
 SHED_OUTCOMES: tuple[ShedOutcome, ...] = get_args(ShedOutcome)
 
-Spilled: TypeAlias = Literal["", "moved", "cross_region"]
+type Spilled = Literal["", "moved", "cross_region"]
 
 WINDOW_NS = 30 * NS_PER_S
 """Rates are those of the previous and the current window."""

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain, groupby, islice
 from operator import attrgetter
-from typing import TypeAlias
 
 from msgspec import structs
 
@@ -39,13 +38,13 @@ from mpreg_node.features.requests.routing.locator import Candidate, Locator
 from mpreg_node.features.requests.routing.planner import SEEN
 from mpreg_node.kernel.state import NodeState
 
-Start: TypeAlias = Candidate
+Start = Candidate
 """The request is to start an attempt there at once."""
 
-Refuse: TypeAlias = ReplyFrame
+Refuse = ReplyFrame
 """The request has no candidate, would find no slot in time, or is refused by its balancer."""
 
-Resume: TypeAlias = Callable[[PendingRequest, Start | Refuse | None], None]
+type Resume = Callable[[PendingRequest, Start | Refuse | None], None]
 """Ends a `Wait`. After None, the request must be scheduled again."""
 
 MANY = 32

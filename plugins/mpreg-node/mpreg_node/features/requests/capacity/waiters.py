@@ -4,14 +4,14 @@ from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Callable, Container, Hashable, Iterator, Sequence
 from itertools import groupby
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from msgspec import Struct
 
 from mpreg_client.flow_control.fair_queue import SCANNED_MAX, FairQueue
 from mpreg_node.features.requests.capacity.limiter import Limiter
 
-Refusal: TypeAlias = Literal["busy", "full", "expired"]
+Refusal = Literal["busy", "full", "expired"]
 """`busy`: its sender is to keep the request. `full`: it would be late. `expired`: too little time is left."""
 
 

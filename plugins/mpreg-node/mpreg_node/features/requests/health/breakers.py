@@ -16,7 +16,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from math import floor, inf, log2
-from typing import Literal, NamedTuple, Protocol, TypeAlias, get_args
+from typing import Literal, NamedTuple, Protocol, get_args
 
 from msgspec import Struct, field, structs
 
@@ -40,7 +40,7 @@ from mpreg_node.features.requests.routing.slow_start import SLOW_START_NS, ramp
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 
-Result: TypeAlias = Literal["ok", "declared", "rejected", "error", "timeout", "refused", "abandoned"]
+Result = Literal["ok", "declared", "rejected", "error", "timeout", "refused", "abandoned"]
 """Outcome of an attempt. `rejected`: the response blames the request, so its latency is ignored. `refused`: the
 endpoint accepted no connection. `abandoned`: the caller stopped waiting, so only the latency counts. `declared`: an
 error of the service's own, which is a success without a latency.
@@ -48,10 +48,10 @@ error of the service's own, which is a success without a latency.
 
 _TIMED, _FAILED = frozenset(("ok", "abandoned")), frozenset(("error", "timeout", "refused"))
 
-SharedLimit: TypeAlias = Literal["", "claimed", "lent"]
+type SharedLimit = Literal["", "claimed", "lent"]
 """For a hub whose instances have a limit of `streams`: a proxy claims each slot there, or may also keep it."""
 
-Caller: TypeAlias = tuple[str, str]
+type Caller = tuple[str, str]
 """Origin of a request: the first node, and the client at that node."""
 
 SCORED_NS = 250 * NS_PER_MS
@@ -74,7 +74,7 @@ With little traffic, the evidence for an ejection and the probes after it would 
 FAILURES_MIN, FAILING_FOR_NS = 3, 3 * NS_PER_S
 """A backend is failing after so many failures in a row. One that has worked before gets this time to succeed."""
 
-Fault: TypeAlias = Literal["errors", "rejections", "slow", "timeouts", "unreachable"]
+Fault = Literal["errors", "rejections", "slow", "timeouts", "unreachable"]
 FAULTS: tuple[Fault, ...] = get_args(Fault)
 """Why a circuit breaker opens: the label `reason` of its metrics."""
 

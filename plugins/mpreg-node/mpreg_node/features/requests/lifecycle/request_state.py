@@ -101,7 +101,7 @@ class PendingRequest(Struct):
     """The number that the `client` gave the request."""
     wait_for_ready: bool = False
     """True if this is its first node, and holds it while its service has no instance."""
-    answer: Callable[["Outcome"], None] | None = None
+    answer: Callable[[Outcome], None] | None = None
     previous: NodeId | None = None
     endpoint: Endpoint | None = None
     """Remote end of the connection on which `previous` sent it."""

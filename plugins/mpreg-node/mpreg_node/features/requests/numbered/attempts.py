@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from msgspec import Struct, structs
 
@@ -28,7 +28,7 @@ from mpreg_node.features.requests.proxies.reports import FarBreakers
 from mpreg_node.features.requests.routing.locator import Candidate
 from mpreg_node.features.requests.routing.subsets import Selection
 
-Verdict: TypeAlias = Literal["start", "busy", "full", "expired", "gone"]
+type Verdict = Literal["start", "busy", "full", "expired", "gone"]
 """The end of a wait. `expired`: too little time is left for any backend. `gone`: the request must search anew."""
 
 

@@ -8,7 +8,6 @@ A recall takes a round trip. So at most half of an instance's slots may stay idl
 """
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -31,7 +30,7 @@ LEASE_NS = 5 * NS_PER_S
 CONTESTED_NS, CONTESTED_MAX = 10 * NS_PER_S, 1_024
 """After a recall, a hub lends no slot of that service for this time. It remembers so many services."""
 
-ClaimId: TypeAlias = tuple[NodeId, str]
+type ClaimId = tuple[NodeId, str]
 """The other node, and the id of the request."""
 
 

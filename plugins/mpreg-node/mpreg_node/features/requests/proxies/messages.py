@@ -1,6 +1,6 @@
 """The calls between a proxy's node and the hubs, as MessagePack in payloads. Fields are only appended."""
 
-from typing import Annotated, Any, Literal, TypeAlias
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta, Struct
@@ -24,13 +24,13 @@ WAIT_S_MAX = 86_400
 FAR_MS, WARM_NS = 10, 30 * NS_PER_S
 """With such a round trip to an instance's hub, a node has tickets ready for so long after a request."""
 
-Outcome: TypeAlias = tuple[str, str, Result, str, Annotated[int, Meta(ge=0, le=1 << 50)], bool]
+type Outcome = tuple[str, str, Result, str, Annotated[int, Meta(ge=0, le=1 << 50)], bool]
 """Service, backend, result, message, duration in ns, and whether it is an unbiased sample."""
 
-OpenStreams: TypeAlias = tuple[str, str, int, int]
+type OpenStreams = tuple[str, str, int, int]
 """The service and the key of a backend, its open streams, and how many of those are quiet."""
 
-Lending: TypeAlias = Literal["", "once", "later", "kept", "idle"]
+type Lending = Literal["", "once", "later", "kept", "idle"]
 """The terms on which a node has the slot of a claim. Unless this is empty, any request of the flow may use it.
 
 It may hand a slot that is `kept` from call to call. One that may be `idle` also stays with it during a pause. With

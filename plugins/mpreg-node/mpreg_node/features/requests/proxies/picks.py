@@ -1,6 +1,6 @@
 """Turns the candidates of a proxied request into picks: HTTP endpoints, and the hubs that lead to them."""
 
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec import structs
 
@@ -23,7 +23,7 @@ PROBE_NS = 2 * NS_PER_S
 
 NAMES_NS = NS_PER_S
 
-RouteState: TypeAlias = RequestFrame
+RouteState = RequestFrame
 """The route of a pick so far, for the next hub. It is opaque: hash it, compare it, or encode it with msgspec."""
 
 

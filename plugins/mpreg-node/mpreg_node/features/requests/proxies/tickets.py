@@ -8,7 +8,6 @@ requests. If the instances are far, the node also goes on fetching for a flow th
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TypeAlias
 
 from msgspec import Struct, field
 
@@ -30,7 +29,7 @@ WARM_FLOWS_MAX, WARM_TICKETS = 64, 4
 CLAIMED_NS, CLAIMED_MAX = 10 * NS_PER_S, 4_096
 """A service is taken to need claims for this long after a ticket that did."""
 
-Flow: TypeAlias = tuple[str, RouteState | None, tuple[str, ...]]
+type Flow = tuple[str, RouteState | None, tuple[str, ...]]
 """The next hub, the route, and the backends to avoid."""
 
 

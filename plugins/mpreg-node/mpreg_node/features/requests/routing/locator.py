@@ -10,7 +10,7 @@ differ only in their keys share a plan.
 
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple
 
 from msgspec import Struct, structs
 
@@ -93,7 +93,7 @@ class Candidate(Struct, frozen=True):
         return self.backend is not None and self.backend.state == "half_open" and not self.backend.is_probed
 
 
-Purpose: TypeAlias = Routed | Literal["listing"] | None
+type Purpose = Routed | Literal["listing"] | None
 """A request gets its pick first. A listing asks no balancer. None is a dry run, which changes nothing."""
 
 

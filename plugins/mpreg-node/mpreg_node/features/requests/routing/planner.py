@@ -3,7 +3,7 @@
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from functools import lru_cache, partial
 from math import inf
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from msgspec import Struct, structs
 
@@ -45,7 +45,7 @@ LOAD_BIAS = 0.75
 OWN, ZONE, REGION, ABROAD, SEEN = range(5)
 """The ranks of priorities. `SEEN` are the members that the node before has considered already."""
 
-InstanceScope: TypeAlias = Literal["own", "all", "beyond", "below", "here"]
+type InstanceScope = Literal["own", "all", "beyond", "below", "here"]
 """The instances that a request may go to.
 
 - `all`: any. `own`: the same, but this node's own handler comes first, because the node's own program asks.

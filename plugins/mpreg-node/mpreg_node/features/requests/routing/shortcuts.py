@@ -13,7 +13,7 @@ Only the first attempt of a request takes a shortcut. `docs/decisions/0017-short
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count
 from math import lcm
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec import structs
 
@@ -39,7 +39,7 @@ class ExitScope(NamedTuple):
     path: tuple[NodeId, ...]
 
 
-HubUpstream: TypeAlias = Upstream[SourceRoute, ExitScope]
+HubUpstream = Upstream[SourceRoute, ExitScope]
 
 
 class HubFlow(Flow[SourceRoute, ExitScope]):

@@ -6,7 +6,7 @@ change while a weight rises.
 """
 
 from collections.abc import Mapping
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from mpreg_core.units import NS_PER_S
 
@@ -15,7 +15,7 @@ SLOW_START_NS, SLOW_START_SHARE = 10 * NS_PER_S, 0.1
 TOGETHER_NS = 2 * NS_PER_S
 """Instances that appear within this time of the first one start together, at their full weight."""
 
-Source: TypeAlias = str | tuple[str, str, str]
+type Source = str | tuple[str, str, str]
 """The key of a local instance, or a member with a region and zone behind it."""
 
 

@@ -12,13 +12,13 @@ responses is. The attempt is then abandoned as any other, provided that its inst
 """
 
 from dataclasses import dataclass
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.health.breakers import Backend, Caller, CircuitBreakers, Judge, Result
 from mpreg_node.kernel.timers import TimerQueue
 
-Timing: TypeAlias = Literal["waiting", "provisional", "timed", "idle"]
+type Timing = Literal["waiting", "provisional", "timed", "idle"]
 """The state of the latency. From `waiting`, it moves only to the right."""
 
 SETTLED_NS = 10 * NS_PER_S
