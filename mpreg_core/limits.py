@@ -13,9 +13,9 @@ from mpreg_core.units import MIB, NS_PER_S
 # --- bounds that clients and nodes share ---
 
 WIRE_VERSION = 1  # of the envelope of frames
-"""Refused: a node or a client with another one cannot connect."""
+"""No bound: a node or a client with another version cannot connect."""
 PROTOCOL_VERSION = 10  # of the messages between nodes, and between them and their clients; 0.5.0 has this one
-"""Refused: a node or a client with a lower one cannot connect."""
+"""No bound: a node or a client with a lower version cannot connect."""
 
 # frames
 FRAME_BYTES_MAX = 1024 * 1024  # one frame on a stream, envelope included

@@ -178,7 +178,7 @@ async def test_each_message_and_service_has_a_rule_and_a_cell(running):
             assert await is_allowed(client.request(service, {})) is False, service
         for service in calls.BY_GRANTS:
             assert await is_allowed(client.request(service, {}, target="other-node")) is False, service
-        for verb in ("lend", "return", "admit", "serving"):
+        for verb in ("lend", "return", "admit"):
             assert await is_allowed(clusters(verb, cluster={"id": "app", "services": ["a"]})(client, "")) is False
 
 

@@ -45,13 +45,9 @@ def name_breaks(old, new):
 
 
 def without_announced(name, description, announced):
-    """Leave out the members and parameters that the changelog names, as in `Class.member`."""
+    """Leave out what the changelog names: `Class.member`, and the constructor as `Class(...)`."""
     members = {it: kind for it, kind in description.get("members", {}).items() if f"{name}.{it}" not in announced}
-    if signature := description.get("signature"):
-        signature = signature | {
-            "parameters": [it for it in signature["parameters"] if f"{name}.{it[0]}" not in announced]
-        }
-    return description | {"members": members, "signature": signature}
+    return description | {"members": members} | ({"signature": None} if f"{name}(...)" in announced else {})
 
 
 def breaks(old, new, announced):
@@ -63,7 +59,7 @@ def breaks(old, new, announced):
             if name in new[module]:
                 reasons = name_breaks(without_announced(name, description, announced), new[module][name])
             else:
-                reasons = [] if name in announced else ["is gone"]
+                reasons = [] if f"{module}.{name}" in announced else ["is gone"]
             yield from (f"{module}.{name}: {why}" for why in reasons)
 
 

@@ -1,10 +1,10 @@
-"""A message keeps its publisher on every way, and is one message with or without it."""
+"""A message keeps its publisher on every way."""
 
 import pytest
 from msgspec import msgpack
 
 from mpreg_core import Principal, Published
-from mpreg_node.features.messages.records import Deliver, MessageRecord, message_item
+from mpreg_node.features.messages.records import MessageRecord, message_item
 from mpreg_testkit import Fleet, installed_parts
 
 pytestmark = pytest.mark.slow
@@ -46,13 +46,6 @@ def test_it_arrives_by_gossip_directly_and_from_the_spool_after_a_restart():
     assert publishers(world, WORKER, "work") == [ADA, ADA]
 
 
-@pytest.mark.parametrize("at_least_once", [False, True])
-@pytest.mark.parametrize("copies", [(ADA, None), (None, ADA)])
-def test_the_copy_that_an_older_hub_passed_on_is_a_duplicate(copies, at_least_once):
-    world, fields = subscribed(1), ("id", "news", b"1", SENDER, at_least_once)
+def test_one_without_a_publisher_has_the_short_form_whose_stamp_all_nodes_compute():
+    fields = ("id", "news", b"1", SENDER, False)
     assert message_item(MessageRecord(*fields), 0).payload == msgpack.encode(fields)
-    for identity in copies:
-        item = message_item(MessageRecord(*fields, identity), 0)
-        deliver = Deliver("local:eu-west-1", item.key, item.payload, 0)
-        world.command(WORKER, lambda core, deliver=deliver: core.messages.on_deliver("eu-west-1", deliver))
-    assert publishers(world, WORKER, "news") == [copies[0]]

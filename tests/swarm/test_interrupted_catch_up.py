@@ -142,7 +142,7 @@ def test_a_recovery_after_its_restart_is_refused_or_warns(federation, late, sett
 
 @pytest.mark.parametrize("layout", ["hubs:3"])
 @pytest.mark.parametrize("settings", ["log", "snapshot"], indirect=True)
-def test_it_takes_no_older_voters_with_empty_disks_for_a_quorum(federation, late, monkeypatch):
+def test_it_takes_no_silent_voters_with_empty_disks_for_a_quorum(federation, late, monkeypatch):
     federation.limit(late, MBIT_S / 2)
     for hub in federation.hubs[1:]:
         hub.kill()

@@ -148,10 +148,7 @@ def test_a_later_repair_of_gossip_puts_no_restore_in_doubt(federation, tmp_path)
 
 
 @pytest.mark.parametrize("layout", ["hubs:3"])
-@pytest.mark.parametrize("is_older", [False, True])
-def test_the_hub_that_restores_may_stop_as_soon_as_all_hold_the_same(federation, tmp_path, monkeypatch, is_older):
-    if is_older:
-        monkeypatch.setattr("mpreg_node.builtin.backup.api.COMPLETE", "mpreg.backup.later")
+def test_the_hub_that_restores_may_stop_as_soon_as_all_hold_the_same(federation, tmp_path, monkeypatch):
     monkeypatch.setattr(RestoredKeys, "compare", lambda _: None)  # as if the members' own comparisons took longer
     first, *others = federation.hubs
     back_up(first, tmp_path / "backup")

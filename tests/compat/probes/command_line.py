@@ -9,7 +9,7 @@ from importlib.metadata import entry_points
 
 import msgspec
 
-from mpreg_core import NodeConfig
+from mpreg_node import NodeConfig
 
 (SCRIPT,) = entry_points(group="console_scripts", name="mpreg")
 DEPTH_MAX = 6

@@ -110,11 +110,11 @@ async def test_a_disk_that_takes_no_writes_refuses_and_one_that_is_slow_may_have
             {"verb": "steal", "key": "k", "scope": "pool", "timeout": 1},
             "put, take, get, delete or renew, got 'steal'",
         ),
-        ("mpreg.clusters", {"verb": "take"}, "admit, deregister or serving, got 'take'"),
+        ("mpreg.clusters", {"verb": "take"}, "admit or deregister, got 'take'"),
         (
             "mpreg.clusters",
             {"verb": "register"},
-            "admit, deregister or serving, got 'register'",
+            "admit or deregister, got 'register'",
         ),
         ("mpreg.discover", {}, "mpreg.discover: Object missing required field `service`"),
     ],
@@ -158,11 +158,7 @@ async def test_nobody_gets_more_than_a_hundred_clusters_at_once(node):
             hub._driver.core.registrations.register(
                 Cluster(id=f"shop-{number}", services=("pay",), check="tcp://127.0.0.1:9")
             )
-        for service, call in (
-            ("mpreg.clusters", {"verb": "serving", "id": "pay", "limit": 1_000}),
-            ("mpreg.discover", {"service": "pay", "limit": 1_000}),
-        ):
-            assert len((await hub.request(service, call)).payload) == 100
+        assert len((await hub.request("mpreg.discover", {"service": "pay", "limit": 1_000})).payload) == 100
         assert len((await hub.request("mpreg.discover", {"service": "pay", "limit": 3})).payload) == 3
 
 

@@ -1,6 +1,7 @@
 """The instance's end of a stream, with the test as its hub and its caller."""
 
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 
 import anyio
 import pytest
@@ -22,6 +23,14 @@ def anyio_backend():
     return "asyncio"
 
 
+served_path = ContextVar("served_path")
+
+
+@pytest.fixture(autouse=True)
+def _paths_of_the_test(monkeypatch):
+    monkeypatch.setattr("mpreg_client.parts.server._served_path", served_path.get)
+
+
 class Path:
     """One request to the instance. Its `outcome` becomes a response or the code of an error."""
 
@@ -38,6 +47,7 @@ class Path:
         return [item for segment in self.segments for item in segment.items]
 
     async def run(self, serve):
+        served_path.set(self.served)
         with self.scope:
             try:
                 self.outcome = await serve(self.served)
@@ -73,12 +83,12 @@ class Instance:
         return path
 
     async def opens(self, wait_s=0.0):
-        return await self.takes(lambda path: self.server.open(request_of(None), path, wait_s))
+        return await self.takes(lambda path: self.server.open(request_of(None), wait_s))
 
     async def resumes(self, first, attempt, *, next_hub=""):
         async def resume(path):
             path.next_hub = next_hub
-            return await self.server.resume(request_of({"call": first.segments[0].call, "attempt": attempt}), path)
+            return await self.server.resume(request_of({"call": first.segments[0].call, "attempt": attempt}))
 
         return await self.takes(resume)
 

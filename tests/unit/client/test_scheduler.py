@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from mpreg_core import FRAME_BYTES_MAX, LARGE_BYTES, Flow, Framer, ProtocolError
-from mpreg_core.frames.codec import decode_frame, encode_frame
+from mpreg_core.frames.codec import CLIENT_CHANNEL, decode_frame, encode_frame
 from mpreg_core.frames.framing import framed
 from mpreg_core.frames.records import record, with_offer, without_offer
 from mpreg_core.frames.resequencer import Resequencer
@@ -124,10 +124,12 @@ def test_a_receiver_holds_the_window_of_a_sender_and_no_more():
         _ = [receiver.add(number, 1, frame) for number in range(1_000, 1_005)]
 
 
-def test_a_peer_that_knows_no_offer_reads_the_same_frame():
+def test_a_frame_with_an_offer_has_the_same_body_and_only_that_of_a_client_keeps_it():
     frame = encode_frame(1, "hub", b"\x01")
-    assert decode_frame(with_offer(frame)) == decode_frame(frame)
+    assert decode_frame(with_offer(frame)).body == decode_frame(frame).body
     assert (without_offer(with_offer(frame)), without_offer(frame)) == (frame, None)
+    hello = with_offer(encode_frame(CLIENT_CHANNEL, "me", b"\x01"))
+    assert without_offer(hello) == hello
 
 
 @pytest.mark.parametrize("size", [1, 3, 7, 100])

@@ -15,9 +15,6 @@ from mpreg_cli.program.exits import fail
 if TYPE_CHECKING:
     from typer._click import Context, HelpFormatter, Parameter
 
-CONVERTS_LISTS_LATE = typer.__version__.startswith(("0.29.", "0.30."))
-"""Such a typer makes lists only as it calls a command. So `ctx.params` may have tuples, and () for an absent list."""
-
 Output = Literal["table", "json"]
 
 OutputOption = Annotated[
@@ -45,11 +42,11 @@ class AsGiven(NamedTuple):
     def coerce(self, value: Any, param: Any, ctx: "Context") -> Any:
         """The value as the command takes it. Raises `typer.BadParameter`."""
         if value is None:
-            return () if CONVERTS_LISTS_LATE and (param.multiple or param.nargs == -1) else None
+            return None
         if param.type_descriptor.annotation is str:
             return value
         if param.type_descriptor.annotation == list[str]:
-            return value if CONVERTS_LISTS_LATE else list(value)
+            return list(value)
         return self.convert().coerce(value, param=param, ctx=ctx)
 
 

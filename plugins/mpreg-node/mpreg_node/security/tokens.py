@@ -18,7 +18,7 @@ class FileAuthenticator(Authenticator, Protocol):
     """An authenticator that reads files and fetches keys again while the node runs."""
 
     @property
-    def revoked(self) -> RevokedCallers:
+    def revoked(self) -> "RevokedCallers":
         """The revocations in force."""
 
     @property
@@ -29,7 +29,7 @@ class FileAuthenticator(Authenticator, Protocol):
         """The errors in these files and fetches."""
 
 
-def tokens_of(config: NodeConfig, *, loaded: Tokens | None = None) -> Tokens | None:
+def tokens_of(config: NodeConfig, *, loaded: "Tokens | None" = None) -> "Tokens | None":
     """Checks and issues tokens, as configured. None if callers need no token. Raises `ConfigError`.
 
     What `loaded` has read of the same `keys_file` and `revoked_file` is taken over.

@@ -2,12 +2,12 @@
 
 import pytest
 from fleets import formed
-from mpreg_node.features.operations.compat import NO_REGION_SCOPE
 from msgspec.structs import replace
 
 from mpreg_core import Address, Cluster
 from mpreg_node.features.operations.causes import Viewpoint, diagnose
-from mpreg_node.features.operations.finding import OTHER_SERVICES, Finding
+from mpreg_node.features.operations.finding import OTHER_SERVICES, Subject
+from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.wire.hub_summary import HubSummary
 
@@ -19,8 +19,12 @@ HUBS = {
 SEEN = Viewpoint("l-ap", "ap", HUBS, {"r-ap"})
 
 
-def dead(hub, more=""):
-    return Finding("dead_hub", hub, f"hub {hub} is unreachable at {hub}.net{more}", 1)
+def found(kind, where, *also, **more):
+    return finding_of(kind, where, 1, also, what="", **more)
+
+
+def dead(hub):
+    return found("dead_hub", hub, Subject("host", f"{hub}.net"))
 
 
 def silent(node, peer):
@@ -38,9 +42,9 @@ def test_silence_that_only_one_end_reports_is_no_dead_link():
 
 def test_a_link_explains_neither_another_path_nor_a_disk():
     findings = [
-        Finding("closed_port", "r-us", "r-eu cannot reach node r-us at r-us.net:8081 (gossip)", 1),
-        Finding("closed_port", "l-eu", "r-eu cannot reach node l-eu at l-eu.net:8081 (gossip)", 1),
-        Finding("storage", "r-eu", "r-eu: the disk is full", 1, is_critical=True),
+        found("closed_port", "r-us", Subject("node", "r-eu")),
+        found("closed_port", "l-eu", Subject("node", "r-eu")),
+        found("storage", "r-eu", is_critical=True),
     ]
     assert causes(findings, [silent("r-eu", "r-us"), silent("r-us", "r-eu")]) == [
         ("storage", "r-eu", []),
@@ -50,28 +54,21 @@ def test_a_link_explains_neither_another_path_nor_a_disk():
 
 
 def test_an_expired_certificate_is_named_although_its_node_cannot_report_it():
-    refusal = Finding("different_keys", "g-us", "g-us has no connection with r-eu.net: its certificate has expired", 1)
+    refusal = found("different_keys", "g-us", Subject("expired_host", "r-eu.net"))
     assert causes([dead("r-eu"), refusal]) == [("certificates", "r-eu", ["dead_hub", "different_keys"])]
     assert causes([refusal]) == [("different_keys", "g-us", [])], "it may be a client on that machine"
 
 
-@pytest.mark.slow
-def test_what_an_older_node_claims_of_an_unseen_region_is_not_repeated():
-    ((cause, symptoms),) = diagnose([dead("g-us"), dead("r-us", NO_REGION_SCOPE)], (), SEEN)
-    assert (cause.kind, cause.where) == ("partition", "us")
-    assert symptoms[1].what == "hub r-us cannot be seen from here, at r-us.net"
-
-
 def test_a_lost_instance_comes_before_the_breaker_that_it_opened():
-    findings = [Finding("breaker_open", "web", "", 1), Finding("served_from_far_away", "web", "", 2)]
+    findings = [found("breaker_open", "web"), found("served_from_far_away", "web")]
     assert causes(findings) == [("served_from_far_away", "web", ["breaker_open"])]
-    failing = Finding("service_failing", "web", "", 2)
+    failing = found("service_failing", "web")
     assert causes([findings[0], failing]) == [("service_failing", "web", ["breaker_open"])]
 
 
 def test_a_summary_of_further_services_explains_no_other_summary():
     def of(where):
-        return causes([Finding(kind, where, "", 1) for kind in ("service_failing", "breaker_open")])
+        return causes([found(kind, where) for kind in ("service_failing", "breaker_open")])
 
     assert of("pay") == [("service_failing", "pay", ["breaker_open"])]
     assert [symptoms for _, _, symptoms in of(OTHER_SERVICES)] == [[], []]
@@ -92,10 +89,10 @@ def test_a_dead_node_explains_the_services_that_it_served_whatever_its_name(fede
     known = fed.world.nodes["g"].core.plugin_features["operations"].findings.known()
     known = [it for it in known if it.kind != "quorum_at_risk"]
     for findings in (known, [replace(it, what="") for it in known]):
-        found = {(it.kind, it.where): [each.where for each in below] for it, below in diagnose(findings, (), SEEN)}
-        assert found == {("dead_node", name): ["pay"], ("no_healthy_instance", "shop"): []}
+        diagnosed = {(it.kind, it.where): [each.where for each in below] for it, below in diagnose(findings, (), SEEN)}
+        assert diagnosed == {("dead_node", name): ["pay"], ("no_healthy_instance", "shop"): []}
 
 
 def test_a_service_with_the_name_of_a_pool_is_no_symptom_of_a_dead_hub():
-    outage = Finding("no_healthy_instance", "global", "service global has no healthy instance", 1)
+    outage = found("no_healthy_instance", "global")
     assert causes([dead("g-us"), outage]) == [("dead_hub", "g-us", []), ("no_healthy_instance", "global", [])]

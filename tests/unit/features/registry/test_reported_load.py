@@ -23,7 +23,7 @@ def seen(pay, at):
     return group.means(), dict(group.tags)
 
 
-def test_a_group_without_load_has_the_bytes_of_release_0_3():
+def test_a_group_without_load_has_the_short_form():
     row = [["eu", 1, 1.0, 1.0, "", "", "", 0, 0, 0, 0, "", [], False]]
     assert encode_groups([InstanceGroup("eu")]) == msgpack.encode(row)
 

@@ -63,7 +63,7 @@ def test_a_newcomer_can_be_frozen_while_it_fetches_all_values():
 
 
 @pytest.mark.slow
-def test_a_node_can_be_frozen_while_it_gives_an_older_newcomer_all_its_values(monkeypatch):
+def test_a_node_can_be_frozen_while_it_gives_a_newcomer_all_its_values(monkeypatch):
     monkeypatch.setattr(ItemOffers, "on_members", lambda self, members: None)
     fleet = fleet_with_a_newcomer()
     core = fleet.world.nodes["global-1"].core

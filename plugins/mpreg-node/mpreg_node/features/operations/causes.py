@@ -63,15 +63,15 @@ class Candidate(NamedTuple):
     affected: Collection[Subject] = ()
 
     def explains(self, finding: Finding) -> bool:
-        kind, cause, own = kind_of(finding), kind_of(self.finding).cause, finding.subjects[0]
+        kind, cause, own = kind_of(finding), kind_of(self.finding).cause, {*finding.subjects[:1]}
         if cause not in kind.follows:
             return False
         if kind.match == "subject":
-            return own in self.fault
+            return not own.isdisjoint(self.fault)
         shared = {*finding.subjects}.intersection(self.fault)
         if kind.match == "path":
             return len(shared) >= (2 if cause == "link" else 1)
-        return bool(shared) or (own in self.affected and not finding.lacking)  # with `lacking`, it names the voters
+        return bool(shared) or not (own.isdisjoint(self.affected) or finding.lacking)  # `lacking` names the voters
 
 
 def diagnose(findings: Sequence[Finding], links: Sequence[LinkReport], seen: Viewpoint) -> list[Diagnosis]:
@@ -115,7 +115,7 @@ def _pools_of(nodes: Iterable[NodeId], seen: Viewpoint) -> list[Subject]:
 
 def _of_finding(finding: Finding, seen: Viewpoint) -> Candidate:
     pools = _pools_of([finding.where], seen) if kind_of(finding).cause == "dead" else []
-    return Candidate(finding, {finding.subjects[0]} - {Subject("service", OTHER_SERVICES)}, pools)
+    return Candidate(finding, {*finding.subjects[:1]} - {Subject("service", OTHER_SERVICES)}, pools)
 
 
 def _certificates(findings: Sequence[Finding], seen: Viewpoint) -> Iterator[Candidate]:
