@@ -1,4 +1,7 @@
-"""Writes golden bytes of wire messages that have none yet: `python tests/golden/write.py`. What is there stays."""
+"""Writes golden bytes of wire messages that have none yet: `python tests/golden/write.py`. What is there stays.
+
+If you rename a message, rename its key in `wire.json`.
+"""
 
 import json
 from collections.abc import Iterator
@@ -20,27 +23,24 @@ from mpreg_node.kernel import witness
 from mpreg_node.plugins.discovery import load_plugins
 
 FILE = Path(__file__).parent / "wire.json"
-RENAMED: dict[str, str] = json.loads((Path(__file__).parent / "renamed.json").read_text())
-"""Present name of a message -> the name under which a release wrote its golden bytes."""
 
 
 def messages() -> Iterator[tuple[str, type[Struct]]]:
-    """Every message that goes between nodes, or between a client and its node, by a name that stays."""
+    """Every message that goes between nodes, or between a client and its node, by its key in `FILE`."""
     yield "core/envelope", Envelope
     for module in (control, records, spread, request, checkups, remote_diagnosis, probes, witness):
         for name, kind in vars(module).items():
             is_own = isinstance(kind, type) and issubclass(kind, Struct) and kind.__module__ == module.__name__
             if is_own and kind.__struct_config__.tag is not None:
-                yield RENAMED.get(f"core/{name}", f"core/{name}"), kind
+                yield f"core/{name}", kind
     for kind in (*client.FROM_CLIENT, *client.TO_CLIENT):
-        yield RENAMED.get(f"client/{kind.__name__}", f"client/{kind.__name__}"), kind
+        yield f"client/{kind.__name__}", kind
     for name, kind in vars(services).items():
         if isinstance(kind, type) and issubclass(kind, Struct) and kind.__module__ == services.__name__:
             yield f"service/{name}", kind
     for (family, strategy), found in sorted(load_plugins().strategies.items()):
         for kind in getattr(found.spec, "messages", ()):
-            name = f"{family}/{found.spec.protocol or strategy}/{kind.__name__}"
-            yield RENAMED.get(name, name), kind
+            yield f"{family}/{found.spec.protocol or strategy}/{kind.__name__}", kind
 
 
 def typical(kind: inspect.Type) -> Any:
