@@ -329,7 +329,8 @@ async def test_an_idle_connection_closes(node, monkeypatch):
 def test_routes_shows_the_paths_in_use():
     shortcut = {"path": ["l1", "l2"], "share": 1.0, "tree": ["l1", "r1", "r2", "l2"]}
     clients = {"x": "", "y": "", "z": "probing l2"}
-    table = draw({"to": "pay", "path": ["l1", "l2"], "alternatives": [], "shortcuts": [shortcut], "clients": clients})
+    route = {"to": "pay", "path": ["l1", "l2"], "pool": "", "cost_ms": 1.0, "alternatives": [], "reason": ""}
+    table = draw(route | {"shortcuts": [shortcut], "no_shortcut": "", "clients": clients})
     assert [str(cell) for cell in table.columns[1].cells][-2:] == [
         "100% l1 -> l2, instead of l1 -> r1 -> r2 -> l2",
         "2 direct; 1 through this hub: probing l2",

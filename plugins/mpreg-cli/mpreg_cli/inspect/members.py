@@ -92,7 +92,7 @@ def everybody(seen: Sequence[Answer], pool: str | None, status: str | None) -> A
         for member in each["members"]
         if (each["id"], member["id"]) not in moved
     ]
-    return {"members": having(status, members), "unlisted": sum(each.get("unlisted", 0) for each in pools)}
+    return {"members": having(status, members), "unlisted": sum(each["unlisted"] for each in pools)}
 
 
 def draw_federation(answer: Answer) -> RenderableType:

@@ -50,21 +50,21 @@ def draw(answer: Answer) -> Table:
     rows = {
         "to": answer["to"],
         "path": " -> ".join(answer["path"]),
-        "pool": answer.get("pool"),
-        "cost": millis(answer.get("cost_ms")),
+        "pool": answer["pool"],
+        "cost": millis(answer["cost_ms"]),
         "alternatives": answer["alternatives"],
-        "why": answer.get("reason"),
+        "why": answer["reason"],
     }
-    if shortcuts := answer.get("shortcuts"):
-        is_direct = not answer.get("no_shortcut")
+    if shortcuts := answer["shortcuts"]:
+        is_direct = not answer["no_shortcut"]
         rows["shortcuts" if is_direct else "with standbys"] = "; ".join(
             f"{each['share']:.0%} {' -> '.join(each['path'])}"
             + (f", instead of {' -> '.join(each['tree'])}" if is_direct and each["tree"] != each["path"] else "")
             for each in shortcuts
         )
-    if answer.get("no_shortcut"):
+    if answer["no_shortcut"]:
         rows["not direct"] = answer["no_shortcut"]
-    if clients := answer.get("clients"):
+    if clients := answer["clients"]:
         by_reason = Counter(f"through this hub: {why}" if why else "direct" for why in clients.values())
         rows["clients"] = "; ".join(f"{count} {how}" for how, count in by_reason.most_common())
     return facts(rows)

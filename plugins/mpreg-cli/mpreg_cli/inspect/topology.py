@@ -34,7 +34,7 @@ def read(node: NodeHttp) -> Answer:
     known, pools = node.get("/api/topology"), node.get("/api/federation")["pools"]
     told = members_of(pools)
     for each in known["nodes"]:
-        if not each.get("is_member", True):
+        if not each["is_member"]:
             each["status"] = told[each["id"]]["status"] if each["id"] in told else "unknown"
     return {**known, "federation": pools}
 

@@ -48,7 +48,7 @@ def look(node: NodeHttp) -> NodeHealth:
     """Read a node's health and its pools. Raises `Refused` and `Unreachable`."""
     asked_at = time.time()
     answer = node.get("/api/status")
-    status, is_catching_up = answer["node"], any(pool.get("catch_up") for pool in answer.get("pools", ()))
+    status, is_catching_up = answer["node"], any(pool.get("catch_up") for pool in answer["pools"])
     started_min, started_max = asked_at - status["uptime_seconds"], time.time() - status["uptime_seconds"]
     health = node.get("/health", also=(503,))
     checks = {name: check["details"] for name, check in health["checks"].items() if check["status"] != "healthy"}

@@ -33,7 +33,7 @@ def command(
         if found["decides"]:
             say(f"mpreg: {pool} has a quorum, so there is nothing to recover")
             raise SystemExit(DONE)
-        if not found.get("can_tell", True):
+        if not found["can_tell"]:
             do = "run `mpreg recover` at a hub that has caught up"
             raise Refused(f"this node catches up, and cannot tell whether {pool} has a quorum; {do}")
         say(_losses(found))
@@ -57,15 +57,15 @@ def _losses(found: Answer) -> str:
     if not found["newest_ms"]:
         known = "this node knows no commit"
     state = f"mpreg: {found['pool']} has no quorum. Its voters: {voters or 'unknown'}."
-    lacks = ["may lack keys of the last restore"] if found.get("lacks_restored_keys") else []
-    if lag := found.get("catch_up"):
+    lacks = ["may lack keys of the last restore"] if found["lacks_restored_keys"] else []
+    if lag := found["catch_up"]:
         lacks.insert(0, f"has {lag['done']:,} of {lag['total']:,} {lag['unit']}")
     if lacks:
         state += (
             f" This node has not caught up: it {', and '.join(lacks)}. What it lacks would be lost. "
             "Start a voter again, or recover at another hub."
         )
-    elif not found.get("has_vote", True):
+    elif not found["has_vote"]:
         state += (
             " This node has no vote, so it may not have caught up. If a voter has its disk, start it and recover there."
         )

@@ -112,7 +112,7 @@ def _check_content(node: NodeHttp, backup: CheckedBackup) -> list[tuple[str, str
         for part in chain(backup.parts("keys"), backup.parts("jobs")):
             answer = _step(node, pool, "check", **part)
             removed &= _other_bindings(answer)
-            for limit, (more, room) in answer.get("needs", {}).items():
+            for limit, (more, room) in answer["needs"].items():
                 needed[limit] += more
                 left[limit] = max(0, room)
     except Refused as error:
@@ -125,7 +125,7 @@ def _check_content(node: NodeHttp, backup: CheckedBackup) -> list[tuple[str, str
 
 
 def _other_bindings(answer: Answer) -> set[tuple[str, str]]:
-    return {(queue, pattern) for queue, pattern in answer.get("other_bindings", ())}
+    return {(queue, pattern) for queue, pattern in answer["other_bindings"]}
 
 
 def _restore(node: NodeHttp, backup: CheckedBackup) -> int:

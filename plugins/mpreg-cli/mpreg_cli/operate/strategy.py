@@ -129,7 +129,7 @@ def draw(answer: Answer) -> RenderableType:
     """Render the strategies that the pool runs, or could run."""
     can = "runs it" if answer["done"] else "can run it; nothing was changed"
     told = {answer["family"]: answer["strategy"], "pool": f"{answer['pool']} {can}", "members": answer["members"]}
-    if answer.get("away"):
+    if answer["away"]:
         told["unreachable"] = f"{', '.join(answer['away'])}; they switch when they return"
     return facts(told)
 
@@ -158,5 +158,5 @@ def draw_all(answer: Answer) -> RenderableType:
         ),
         right=("EPOCH",),
     )
-    services = [(each["service"], each["strategy"], each["selected"]) for each in answer.get("balancers", ())]
+    services = [(each["service"], each["strategy"], each["selected"]) for each in answer["balancers"]]
     return stack(pools, Rows(("SERVICE", "BALANCER", "SELECTED"), services)) if len(services) > 1 else pools

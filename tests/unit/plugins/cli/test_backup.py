@@ -309,6 +309,12 @@ def test_a_pool_that_decides_is_left_alone(ask):
     assert (told.exit_code, told.stderr) == (0, f"mpreg: {POOL} has a quorum, so there is nothing to recover\n")
 
 
+NO_QUORUM = {
+    "pool": "global", "decides": False, "voters": {}, "newest_ms": 0, "catch_up": None, "lacks_restored_keys": False,
+    "has_vote": True, "can_tell": True,
+}  # fmt: skip
+
+
 @pytest.mark.parametrize(
     ("lack", "text"),
     [
@@ -318,12 +324,12 @@ def test_a_pool_that_decides_is_left_alone(ask):
     ],
 )
 def test_an_unfinished_catch_up_is_among_the_losses(cli, canned, lack, text):
-    url, _ = canned(200, {"pool": "global", "decides": False, "voters": {}, "newest_ms": 0, **lack})
+    url, _ = canned(200, NO_QUORUM | lack)
     assert text in " ".join(cli("recover", "--pool", "global", "--api", url).stderr.split())
 
 
 def test_a_node_that_cannot_tell_reports_no_lost_quorum(cli, canned):
-    url, asked = canned(200, {"pool": "global", "decides": False, "voters": {}, "newest_ms": 0, "can_tell": False})
+    url, asked = canned(200, NO_QUORUM | {"can_tell": False})
     refused = cli("recover", "--pool", "global", "--yes", "--api", url)
     assert (refused.exit_code, len(asked)) == (1, 1)
     assert "cannot tell" in refused.stderr
@@ -331,7 +337,7 @@ def test_a_node_that_cannot_tell_reports_no_lost_quorum(cli, canned):
 
 
 def test_losses_are_told_before_anything_happens(cli, canned):
-    found = {"pool": "global", "decides": False, "voters": {"a": "alive", "b": "lost its disk"}, "newest_ms": 0}
+    found = NO_QUORUM | {"voters": {"a": "alive", "b": "lost its disk"}}
     url, asked = canned(200, found)
     refused = cli("recover", "--pool", "global", "--api", url)
     assert refused.exit_code == 2

@@ -8,7 +8,8 @@ from mpreg_cli.inspect import members, topology
 
 def pool(name, age_s, **members):
     listed = [{"id": id, "status": status, "since": 0.0} for id, status in members.items()]
-    return {"id": name, "tier": name.partition(":")[0], "seen_by": "x", "at": time.time() - age_s, "members": listed}
+    tier, at = name.partition(":")[0], time.time() - age_s
+    return {"id": name, "tier": tier, "seen_by": "x", "at": at, "members": listed, "unlisted": 0}
 
 
 def test_a_node_of_another_pool_is_unknown_unless_a_fresh_pool_tells_of_it():

@@ -38,16 +38,22 @@ def member(id, pool, status, **fields):
     } | fields  # fmt: skip
 
 
+ROUTE = {
+    "to": "pay", "path": ["us", "eu"], "pool": "global", "cost_ms": 1.0, "alternatives": [], "reason": "",
+    "shortcuts": [], "no_shortcut": "", "clients": {},
+}  # fmt: skip
+
 PICTURES = {
     "status": (
         status.draw,
         {
             "node": {
                 "id": "hub-a", "state": "ready", "hub_tier": "local", "region": "eu", "federation": "shop",
-                "uptime_seconds": 93_784.2, "incarnation": 3, "version": "0.1.0",
+                "uptime_seconds": 93_784.2, "incarnation": 3, "version": "0.1.0", "stands_by_for": None,
             },
             "parent_hub": "hub-eu",
             "children": ["n1", "n2"],
+            "hub_trouble": [],
             "pools": [
                 {
                     "id": "local:hub-a", "hub": "hub-a", "members": 4, "alive": 2, "suspect": 1, "failed": 1, "left": 0,
@@ -120,7 +126,7 @@ PICTURES = {
                 {"id": "hub-b", "parent": "hub-us", "tier": "local", "region": "us", "status": "failed",
                  "since": NOW - 80},
             ]},
-            {"id": "local:hub-b", "tier": "local", "seen_by": "hub-b", "at": NOW - 75, "members": [
+            {"id": "local:hub-b", "tier": "local", "seen_by": "hub-b", "at": NOW - 75, "unlisted": 0, "members": [
                 {"id": "n9", "parent": "hub-b", "tier": "cluster", "region": "us", "status": "alive",
                  "since": NOW - 99},
             ]},
@@ -143,7 +149,7 @@ PICTURES = {
                     {"id": "hub-b", "parent": "hub-us", "tier": "local", "region": "us", "status": "failed"},
                     {"id": "gone", "parent": "hub-us", "tier": "local", "region": "us", "status": "left"},
                 ]},
-                {"id": "local:hub-b", "seen_by": "hub-b", "at": NOW - 75, "members": [
+                {"id": "local:hub-b", "seen_by": "hub-b", "at": NOW - 75, "unlisted": 0, "members": [
                     {"id": "hub-b", "parent": "hub-us", "tier": "local", "region": "us", "status": "alive"},
                     {"id": "n9", "parent": "hub-b", "tier": "cluster", "region": "us", "status": "alive"},
                 ]},
@@ -168,7 +174,7 @@ PICTURES = {
     ),
     "routes": (
         routes.draw,
-        {
+        ROUTE | {
             "to": "shop", "path": ["n1", "hub-a"], "pool": "local:hub-a", "cost_ms": 3.25,
             "alternatives": ["hub-b"], "reason": "the hub knows the way",
         },
@@ -461,7 +467,7 @@ def test_the_reasons_of_a_failing_check_come_first():
 
 def test_a_shortcut_that_equals_the_tree_is_not_compared_with_it():
     shortcuts = [{"share": 0.5, "path": ["us", tree[-1]], "tree": tree} for tree in (["us", "eu"], ["us", "eu", "e1"])]
-    answer = {"to": "pay", "path": ["us", "eu"], "alternatives": [], "shortcuts": shortcuts}
+    answer = ROUTE | {"shortcuts": shortcuts}
     assert "50% us -> eu; 50% us -> e1, instead of us -> eu -> e1" in "".join(drawn(routes.draw(answer)))
 
 

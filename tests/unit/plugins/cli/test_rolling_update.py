@@ -62,7 +62,8 @@ class Nodes:
                     "version": f"0.{count + 1}.0",
                     "uptime_seconds": time.time() - self.begun - 100 * count,
                     "state": "ready",
-                }
+                },
+                "pools": [],
             },
             "health": {"status": health, "checks": {"consensus_manager": quorum}},
             "api/consensus/status": {"pools": [{"pool": "global", "voters": ["a", "b", "c"]}]},

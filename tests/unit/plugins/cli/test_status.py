@@ -4,13 +4,16 @@ from rich.console import Console
 
 from mpreg_cli.inspect.status import draw
 
-NODE = {"id": "eu", "state": "ready", "hub_tier": "regional", "region": "eu", "uptime_seconds": 3, "incarnation": 1}
+NODE = {
+    "id": "eu", "state": "ready", "hub_tier": "regional", "region": "eu", "uptime_seconds": 3, "incarnation": 1,
+    "version": "1", "federation": "shop", "stands_by_for": None,
+}  # fmt: skip
 
 
 def drawn(**pool):
     pools, console = [{"id": "global", "strategies": {}, **pool}], Console(width=100)
     with console.capture() as capture:
-        console.print(draw({"node": NODE | {"version": "1"}, "pools": pools, "parent_hub": "us", "children": []}))
+        console.print(draw({"node": NODE, "pools": pools, "parent_hub": "us", "children": [], "hub_trouble": []}))
     return " ".join(capture.get().split())
 
 

@@ -39,7 +39,7 @@ def text_of(picture):
 
 
 def test_members_that_are_away_are_named():
-    answer = {"family": "gossip", "strategy": "plumtree", "pool": POOL, "members": 2, "done": True}
+    answer = {"family": "gossip", "strategy": "plumtree", "pool": POOL, "members": 2, "done": True, "away": []}
     assert "unreachable" not in text_of(draw(answer))
     assert "a, b; they switch when they return" in text_of(draw({**answer, "away": ["a", "b"]}))
 
