@@ -21,9 +21,9 @@ class Selector(Struct, frozen=True, array_like=True, gc=False):
     key: int = 0
 
     @property
-    def feature(self) -> str:
-        """What the caller has asked for, as an error names it. Empty if nothing."""
-        return "tags" if self.tags else "keys" if self.key else ""
+    def has_tags_or_key(self) -> bool:
+        """True if the caller has asked for tags, or given a key."""
+        return bool(self.tags or self.key)
 
 
 def selector_of(tags: Mapping[str, str] | None, key: str | None, target: str | None) -> Selector | None:
@@ -31,9 +31,9 @@ def selector_of(tags: Mapping[str, str] | None, key: str | None, target: str | N
     if key is not None and not (isinstance(key, str) and key):
         raise InvalidInputError(f"key: expected a string that is not empty, such as 'user-7', got {key!r:.80}")
     selector = Selector(tags_of(tags), stable_hash(key) if key else 0)
-    if selector.feature and target is not None:
+    if selector.has_tags_or_key and target is not None:
         raise InvalidInputError("`target` names the instance already: leave it out, or leave out `tags` and `key`")
-    return selector if selector.feature else None
+    return selector if selector.has_tags_or_key else None
 
 
 def tags_of(tags: Mapping[str, str] | None) -> Tags:

@@ -212,7 +212,7 @@ class Locator:
         wanted = flow.service, selection.tags, selection.key != 0
         if wanted in self._settled and state.now_ns < self._routes_until_ns:
             return False
-        if not selection.feature or state.upper == "local" or flow.hub or not flow.is_open:
+        if not selection.has_tags_or_key or state.upper == "local" or flow.hub or not flow.is_open:
             return False
         if flow.service not in directory.dimensions.leased and not directory.groups(flow.service):
             return False

@@ -230,7 +230,7 @@ class Planner:
         members = [choice for offer in offers for choice in self._remote(service, offer, demand)]
         fallbacks: list[BackendChoice] = []
         is_partial = False
-        if selection.feature:
+        if selection.has_tags_or_key:
             fallbacks += _unresolved(offers, demand)
             is_partial = any(_lacks_labels(it, demand) for each in offers for it in each.groups)
         parent = state.parent if demand.scope not in ("here", "below") and not demand.is_confined else None
