@@ -160,13 +160,9 @@ class RegistrationHandoff(Feature, Scheduled):
         if me is None:
             return []
         top = state.stack_of("global")
-        near = (
-            it
-            for it in (top.table.present() if top is not None else ())
-            if it.region == me.region and it.tier != "cluster"
-        )
-        able = (it for it in near if not it.draining and it.id != me.id)
-        others = (it.id for it in able if is_reachable(instance, me.address.host, it.address.host))
+        hubs = [member for member in top.table.present() if member.tier != "cluster"] if top is not None else []
+        near = (hub for hub in hubs if hub.region == me.region and not hub.draining and hub.id != me.id)
+        others = (hub.id for hub in near if is_reachable(instance, me.address.host, hub.address.host))
         return list(dict.fromkeys((*self._takeover.successors(instance, me), *others)))
 
     def _is_usable(self, hub: NodeId) -> bool:
