@@ -55,20 +55,20 @@ def has_untagged_union(kind):
     return any(sum(map(is_untagged, alternatives(it))) > 1 for it in reachable(kind))
 
 
-def json_of_release_3(value):
+def plain_json(value):
     return msgspec.json.encode(value, enc_hook=lambda it: msgspec.Raw(it.model_dump_json(by_alias=True)))
 
 
 @pytest.mark.slow_except_first
 @pytest.mark.parametrize("count", [100, 1_000])
-def test_a_value_arrives_equal_or_is_refused_and_its_json_is_as_before(count):
+def test_a_value_arrives_equal_or_is_refused_and_its_json_is_that_of_its_library(count):
     outcomes = Counter()
     for seed, made, sent in samples(count):
         with equal_or_refused(seed, made, outcomes):
             encoded = encode_payload(sent)
             assert SECRET.encode() not in encoded
-            with suppress(AttributeError):  # that release could not send it
-                assert json.loads(encoded) == json.loads(json_of_release_3(sent))
+            with suppress(AttributeError):  # neither msgspec nor pydantic encodes it alone
+                assert json.loads(encoded) == json.loads(plain_json(sent))
             check_type(made.kind)
             got = typed_value(decode_payload(encoded), made.kind, "", encoded)
             assert (got, set_fields(got)) == (sent, set_fields(sent))

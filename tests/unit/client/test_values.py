@@ -105,7 +105,7 @@ def test_only_a_typed_receiver_learns_which_fields_are_set():
     assert to_content(encode_payload(Patch()))[1] == Patch().model_dump_json().encode()
 
 
-def test_a_value_that_would_change_is_sent_as_before_with_a_warning():
+def test_a_value_that_would_change_is_sent_with_a_warning():
     sent, says = Box({"at": date(2027, 1, 1)}), r"Box\.inside\[...\] is of type date, and would arrive as str"
     with warnings.catch_warnings(action="error"):
         assert carried(sent, Box) == Box({"at": "2027-01-01"})

@@ -34,9 +34,8 @@ class RequestEnvelope(Struct, frozen=True, gc=False):
     - `client`: the name of the calling client, set by its hub. Empty if a node's own program calls.
     - `trace`: the caller's `traceparent` (W3C Trace Context), or empty.
     - `identity`: the verified caller, set by the first node. No frame from a client has this field.
-    - `headers`: None if a node without headers has passed the request on, so that the reply can have none.
-    - `credit`: the bytes that the handler may push in parts at first. 0 if the caller takes no parts, or if a node
-      that cannot relay them has passed the request on.
+    - `headers`: the caller's, encoded. Without any, send empty bytes: after None, 0.5.0 refuses a reply with headers.
+    - `credit`: the bytes that the handler may push in parts at first. 0 if the caller takes no parts.
     - `priority`: a higher one waits less, and is refused later. The first node has checked the grant.
 
     On the wire, the fields are spread over `ClientRequest`, `RequestFrame` and `Call`, whose `of` and `envelope`

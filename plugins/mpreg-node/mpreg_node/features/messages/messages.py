@@ -100,7 +100,7 @@ class Messages(Feature):
     def publish(self, topic: str, payload: bytes, identity: Principal | None = None, headers: bytes = b"") -> str:
         """Publish a message at most once to all subscribers in the federation, and return its id.
 
-        Raises `InvalidInputError`, `PayloadTooLargeError`, `WrongVersionError`.
+        Raises `InvalidInputError`, `PayloadTooLargeError`.
         """
         record = self._record(topic, payload, identity, headers, at_least_once=False)
         self._forward(record, message_item(record, self._state.wall_ms), None)

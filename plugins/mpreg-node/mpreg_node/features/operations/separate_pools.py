@@ -3,7 +3,7 @@
 `federation.peers` only gives addresses, so a global hub joins no hub that it names there. Each then leads a pool of its
 own, and both grant the same lock. The same happens to two global hubs that only a regional hub knows of.
 
-So a member of the global pool sends `WhoIsThere` to each configured address at which it knows no node. Every release
+So a member of the global pool sends `WhoIsThere` to each configured address at which it knows no node. Any node
 responds, and the query joins nothing: in a merge, the later decision of each key would replace the other pool's. If a
 hub responds from another global pool, it gets this hub's `NodeHere` in return, so that both sides report it.
 """

@@ -75,7 +75,7 @@ class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
     def target(self) -> FlowKey:
         """The key of all requests for the same service, node, instance and tags, whichever way they take.
 
-        The hubs do not tell a proxy whether a route may return, so for its requests any tags count alike.
+        For a proxy's requests, any tags count alike.
         """
         tags = () if self.selection is None or self.is_proxied else self.selection.tags
         tagged = Selection(tags) if tags else None
