@@ -16,7 +16,7 @@ from msgspec import Meta, structs
 from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, NS_PER_S, ClusterId, Member, NodeId
-from mpreg_core.limits import INCARNATION_MAX
+from mpreg_core.limits import INCARNATION_MAX, PROTOCOL_VERSION
 from mpreg_core.names import Name
 from mpreg_node.features.operations.finding import (
     FORGETFUL,
@@ -48,6 +48,7 @@ from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.features.shared.notices import Notice, Notices, is_present
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.hierarchy.admission import too_old
 from mpreg_node.kernel.pool_stack import LEAVING_NS, PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
@@ -510,8 +511,14 @@ def _silent_ns(state: NodeState, stack: PoolStack, voter: NodeId, forgetful: Col
 
 
 def _versions(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
-    """Members that run different versions. That is usual while they are updated."""
+    """Members that run different versions. That is usual while they are updated, unless one is too old."""
     present = [entry for entry in stack.table if entry.member.status == "alive" and entry.member.version]
+    members = [entry.member.id for entry in present if too_old(entry.member)]
+    below = (stack.summaries.get(entry.member.id) for entry in present if not entry.member.leads(stack.tier))
+    hubs = (it for it in below if it is not None and it.protocol_min < PROTOCOL_VERSION)
+    if old := members or sorted(f"{it.hub} or a node below it" for it in hubs):
+        since_ms = _wall_ms(state, stack.changed_ns)
+        yield finding_of("unsupported_release", stack.pool, since_ms, is_critical=True, names=listed(old))
     versions = Counter(entry.member.version for entry in present)
     if len(versions) > 1:
         (usual, many), *others = versions.most_common()

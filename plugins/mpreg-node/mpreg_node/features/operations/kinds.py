@@ -293,6 +293,12 @@ KINDS: dict[str, Kind] = {
         "Start a worker. If one runs, compare its queue's name and scope with `mpreg queues`, and read its log.",
         about="pool",
     ),
+    "unsupported_release": Kind(
+        "pool {where}: a hub of 0.5.0 has admitted {names}, which runs a release before 0.5.0",
+        "Upgraded nodes refuse to join its pool, and do not count its vote. It may drop the headers of calls.",
+        "Upgrade it through 0.5.0, or stop it.",
+        about="pool",
+    ),
     "mixed_versions": Kind(
         "pool {where}: {many} members run {usual}, {others}",
         "None, while a rolling update is in progress.",

@@ -26,6 +26,7 @@ from mpreg_node.kernel.hierarchy.host_names import HostNames, is_loopback
 from mpreg_node.kernel.hierarchy.known_hubs import KnownHubs
 from mpreg_node.kernel.hierarchy.overcommit import placement
 from mpreg_node.kernel.hierarchy.uplink import MOVING_NS, Uplink, serves
+from mpreg_node.kernel.journal import UnreadableRecordError
 from mpreg_node.kernel.member_table import listens_at, supersedes
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
@@ -313,10 +314,12 @@ class Joiner(Timer):
         for member in welcome.members:
             if member.id == source:
                 state.check_owner(source, member)
-                if refusal := too_old(member):
-                    self._decline(sender, welcome.pool)
-                    self.on_refused(source, Refused(state.upper, *refusal, token=welcome.token))
-                    return
+        present = (it for it in welcome.members if it.id != state.id and it.status in ("alive", "suspect"))
+        if refusal := next(filter(None, map(too_old, present)), None):  # a hub of 0.5.0 admits such members
+            if (stack := state.stacks.get(welcome.pool)) is None or len(stack.table) == 1:
+                self._decline(sender, welcome.pool)
+            self.on_refused(source, Refused(state.upper, *refusal, token=welcome.token))
+            return
         self._learn_hubs(welcome)
         if welcome.token == self._token:
             if not self._welcomed_by:  # a move to another hub must not hide the keys of programs that run
@@ -337,7 +340,12 @@ class Joiner(Timer):
             if (journal := self._pools.release(welcome.pool)) is not None:
                 journal.when_durable(lambda: self._enter(source, sender, welcome))
                 return
-            stack = self._pools.enter(welcome.pool, tier, via=source, keys=welcome.keys)
+            try:
+                stack = self._pools.enter(welcome.pool, tier, via=source, keys=welcome.keys)
+            except UnreadableRecordError as error:  # only now does the node know which journals it needs
+                self._decline(sender, welcome.pool)
+                self._report(source, f"storage: in node.data_dir, the journal {error}", "")
+                return
         else:
             stack.learn_keys(welcome.keys)
         stack.take_page(welcome)
