@@ -165,8 +165,9 @@ def decode_all(records: Iterable[bytes]) -> list[Record]:
             found.append(_decoder.decode(record))
         except DECODE_ERRORS as error:
             raise StorageError(
-                f"the quorum engine cannot decode this record: {error}; start the engine and the release that wrote "
-                "it, restore the journal from a copy, or move the data directory away and join as a new node",
+                f"the quorum engine cannot decode this record: {error}; if another engine or release wrote it, start "
+                "that one; else restore the journal from a copy, or move the data directory away and join as a new "
+                "node",
                 where=f"record {number}",
             ) from error
     return found

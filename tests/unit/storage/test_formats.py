@@ -88,6 +88,12 @@ def test_an_interrupted_migration_runs_again(tmp_path, monkeypatch, step):
     assert decode_remembered(load(tmp_path)["node"]).data_scope == "pool"
 
 
+def test_a_journal_that_is_restored_from_an_old_copy_is_migrated_too(tmp_path):
+    load(tmp_path)
+    write(tmp_path, "node", OF_FORMAT_1)
+    assert decode_remembered(load(tmp_path)["node"]).data_scope == "pool"
+
+
 @pytest.mark.parametrize("step", STEPS)
 def test_a_full_disk_postpones_the_number_and_not_the_start(tmp_path, monkeypatch, step):
     write(tmp_path, "node", OF_FORMAT_1)
@@ -131,11 +137,12 @@ def test_a_directory_whose_migration_meets_an_unreadable_record_gets_no_number(t
 async def test_an_unreadable_record_stops_the_start_and_stays(tmp_path, journal):
     load(folder := tmp_path / "hub")
     write(folder, journal, "junk")
+    before = files_in(folder / folder_of(journal))
     with pytest.raises(StorageError, match=r"cannot decode this record.*restore the journal from a copy") as caught:
         async with hub_in(tmp_path):
             pass
     assert caught.value.where == f"{folder / folder_of(journal)}, record 0"
-    assert load(folder)[journal] == (msgpack.encode("junk"),)
+    assert files_in(folder / folder_of(journal)) == before
 
 
 @pytest.mark.anyio

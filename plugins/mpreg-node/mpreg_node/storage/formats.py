@@ -3,8 +3,8 @@
 The file `format` has the number. A directory without that file is new, or has one of the formats 1 to 6, which only its
 records tell apart. `tests/stored_data` has a sample of each format.
 
-A migration replaces journals by checkpoints, each of which is atomic, and the number is written last. So after a crash
-it runs again, and it must leave alone what it has already changed.
+A migration replaces journals by checkpoints, each of which is atomic, and the number is written last. It runs at each
+start, so it must leave alone what it has already changed.
 
 Some old forms cannot be rewritten here, and their readers keep them:
 
@@ -42,7 +42,8 @@ def read_format(folder: Path) -> int:
         return UNNUMBERED
     if not text.isdigit() or len(text) > 9:
         got = text[:40].decode(errors="replace")
-        message = f"expected the number of the data directory's format, got {got!r}; restore the file from a copy"
+        remedy = "restore the file from a copy, or delete it if no later release has run here"
+        message = f"expected the number of the data directory's format, got {got!r}; {remedy}"
         raise StorageError(message, where=str(file))
     if (found := int(text)) > FORMAT:
         message = (

@@ -151,21 +151,24 @@ class JournalWriter:
             for name in [name for name, records in found.items() if records == (b"",)]:
                 self._logs.pop(name).remove()  # the node died while the journal ended
                 del found[name]
-            if found_format < FORMAT:
-                self._migrate(self._folder, found)
+            self._migrate(self._folder, found, found_format)
         except OSError as error:
             raise _unusable(error.filename or self._folder, error.errno) from error
         return found
 
-    def _migrate(self, folder: Path, journals: dict[str, tuple[bytes, ...]]) -> None:
-        """Bring the journals to `FORMAT`, here and on the disk. If the disk is full, the next start does it again."""
+    def _migrate(self, folder: Path, journals: dict[str, tuple[bytes, ...]], found_format: int) -> None:
+        """Bring the journals to `FORMAT`, here and on the disk. If the disk is full, the next start does it again.
+
+        A journal may be older than the directory's number, if it was restored from a copy.
+        """
         with self.naming_folder():
             checkpoints = migrate(journals)
         journals.update((name, (record,)) for name, record in checkpoints.items())
         try:
             for name, record in checkpoints.items():
                 self._logs[name].checkpoint(record)
-            write_format(folder)
+            if found_format < FORMAT:
+                write_format(folder)
         except OSError as error:
             if error.errno not in FULL:
                 raise

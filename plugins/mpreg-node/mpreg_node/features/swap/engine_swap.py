@@ -62,7 +62,10 @@ class EngineSwap:
         Raises `UnreadableRecordError`.
         """
         journal = self._state.journal(f"{pool}/engine")
-        without_it = "the node then starts its configured engine, without the decisions since the swap"
+        without_it = (
+            "the node then has none of its pool's linearizable keys, locks and jobs, so do that only if other voters "
+            "have them"
+        )
         if (engine := decode_last(journal.name, journal.records(), _engines, without_it)) is None:
             return
         try:
