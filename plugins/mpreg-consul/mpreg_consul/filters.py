@@ -11,6 +11,7 @@ contains and matches nothing.
 import re
 from collections.abc import Callable, Iterator
 from functools import cache
+from time import thread_time_ns
 from typing import Any, NamedTuple
 
 import re2
@@ -21,10 +22,11 @@ from mpreg_core import InvalidInputError
 
 CHARACTERS_MAX, DEPTH_MAX = 4096, 32
 STEPS_MAX, STEPS_PER_FIELD = 1_000_000, 2
-"""The work for one answer, during which the node does nothing else. A step is one character that `matches` reads."""
+"""The work for one answer, during which the node does nothing else. A step takes about `NS_PER_STEP`."""
 
-STEPS_PER_INSTRUCTION, INSTRUCTIONS_PER_STEP = 8, 64
-"""The cost of compiling a regular expression, and of a large one's search: each instruction may see each character."""
+NS_PER_STEP, INSTRUCTIONS_PER_STEP = 250, 64
+"""RE2's work is charged by its CPU time. It cannot be interrupted, so a search must also fit at its worst, in which
+each instruction sees each character."""
 
 PATTERN_BYTES_MAX = 1024 * 1024
 """The memory of one compiled regular expression."""
@@ -183,17 +185,22 @@ class _Parser:
         """Compile with RE2, whose syntax Consul has. Python's `re` backtracks, so `(a+)+$` would stop the node."""
         options = re2.Options()
         options.max_mem, options.never_capture, options.log_errors = PATTERN_BYTES_MAX, True, False
+        began_ns = thread_time_ns()
         try:
             pattern = re2.compile(_text(value).encode(), options)
         except re2.error as error:
             reason = error.args[0].decode(errors="replace")
             raise value.error(f"a regular expression in RE2's syntax ({reason:.60})") from None
-        self._charge(value, STEPS_PER_INSTRUCTION * pattern.programsize)
+        self._charge(value, (thread_time_ns() - began_ns) // NS_PER_STEP)
 
         @cache
         def matches(found: str) -> bool:
-            self._charge(value, (len(found) + 1) * (1 + pattern.programsize // INSTRUCTIONS_PER_STEP))
-            return pattern.search(found.encode()) is not None
+            worst = len(found) * pattern.programsize // INSTRUCTIONS_PER_STEP
+            self._charge(value, worst)
+            began_ns = thread_time_ns()
+            is_match = pattern.search(found.encode()) is not None
+            self._charge(value, (thread_time_ns() - began_ns) // NS_PER_STEP - worst)
+            return is_match
 
         return matches
 

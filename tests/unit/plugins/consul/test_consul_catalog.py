@@ -206,8 +206,8 @@ async def test_a_blocking_query_is_refused_when_its_filter_becomes_too_costly(se
         response = await it.http.get(f"{path}&index={2**60}")
         assert (response.status_code, "simpler filter" in response.text) == (400, True)
 
-    path = "catalog/services?filter=ServiceMeta.a matches b"
-    monkeypatch.setattr(filters, "STEPS_MAX", 500)
+    path = "catalog/services?filter=ServiceMeta.a contains b"
+    monkeypatch.setattr(filters, "STEPS_MAX", 50)
     async with serving() as it:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(watch)

@@ -71,6 +71,11 @@ def test_a_refusal_has_its_position(text, position, expected):
         parse_filter(text, HEALTH)(ENTRY)
 
 
+def test_a_large_pattern_that_is_quick_is_not_charged_for_its_worst_case():
+    test = parse_filter("Node.Node matches `^.{1,512}$`", HEALTH)
+    assert all(test(ENTRY | {"Node": {"Node": f"{number:400}"}}) for number in range(300))
+
+
 def test_the_deepest_filter_fits_the_stack():
     assert parse_filter(f"{'not (' * 32}Node.Node matches `{'(' * 32}n{')*' * 32}`{')' * 32}", HEALTH)(ENTRY)
 
