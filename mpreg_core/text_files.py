@@ -1,13 +1,11 @@
 """Reads text files as editors and shells save them. Every reader of a typed file gets its text from here.
 
-The encoding is UTF-8, or UTF-16 with a byte order mark. Nothing else is guessed, because a wrong guess would change a
-secret or a revoked name in silence.
+The encoding is UTF-8. No other is accepted, because it could change a secret or a revoked name in silence: the bytes
+that a shell appends to a file in UTF-16 decode as other letters.
 """
 
 import re
 from pathlib import Path
-
-import webencodings
 
 PEM_BYTES_MAX = 64 * 1024 * 1024
 """Size limit of a file of certificates or revocation lists."""
@@ -29,7 +27,7 @@ class NotTextError(OSError):
 
 
 def read_text_file(path: str | Path, bytes_max: int) -> str:
-    """Return the text of a file in UTF-8, or in UTF-16 with a byte order mark, with line feeds as line ends.
+    """Return the text of a file in UTF-8, with line feeds as line ends.
 
     Raises `OSError`, also if the file has another encoding, a NUL, or more than `bytes_max` bytes. It never reads more
     than that.
@@ -49,10 +47,10 @@ def read_file_bytes(path: str | Path, bytes_max: int) -> bytes:
 def decode_text(raw: bytes) -> str:
     """Return the text of a file's bytes, with line feeds as line ends. Raises `NotTextError`."""
     try:
-        text: str = webencodings.decode(raw, "utf-8", errors="strict")[0]
+        text = raw.decode()
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
-        raise NotTextError(line, "another encoding, such as Windows-1252, or a binary file") from None
+        raise NotTextError(line, "another encoding, such as UTF-16 or Windows-1252, or a binary file") from None
     text = _BYTE_ORDER_MARKS.sub("", _LINE_END.sub("\n", text)).rstrip("\x1a")  # `copy a+b` of DOS ends with Ctrl-Z
     if (at := text.find("\0")) >= 0:
         got = "a binary file, or NUL bytes, as a crash leaves them, or the UTF-16 that PowerShell's >> appends"

@@ -158,7 +158,7 @@ BROUGHT = (
 
 SYNTAX = """## Syntax
 
-The file is YAML or JSON, in UTF-8, or in UTF-16 with a byte order mark. Any other encoding is refused, also in a
+The file is YAML or JSON, in UTF-8 with or without a byte order mark. Any other encoding is refused, also in a
 comment. Anchors and merge keys (`<<`) work, and top-level keys that begin with `x-` are ignored. A list or a section
 may be left empty. Files of faults, rolling updates and strategy options are read in the same way, but have no
 variables.

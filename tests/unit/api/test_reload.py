@@ -119,7 +119,8 @@ async def test_a_reload_applies_at_a_node_that_cannot_write(node, monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("content", "stays"), [(bytes(8), True), (b"sub an", True), (b"sub Doe, John\n", False), (b"", False)]
+    ("content", "stays"),
+    [(bytes(8), True), (b"sub an", True), (b"", True), (b"sub Doe, John\n", False), (b"\n", False)],
 )
 async def test_a_reload_keeps_only_the_revocations_of_a_damaged_file(node, tmp_path, content, stays):
     (revoked := tmp_path / "revoked").write_text("sub ann\n")

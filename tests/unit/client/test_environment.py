@@ -43,7 +43,7 @@ def test_a_client_with_addresses_ignores_the_environment(monkeypatch):
 def test_a_token_file_is_read_at_each_connect(monkeypatch, tmp_path):
     monkeypatch.setenv("MPREG_TOKEN_FILE", str(file := tmp_path / "token"))
     token = default_token()
-    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+    for encoding in ("utf-8", "utf-8-sig"):
         file.write_text(f"{encoding}\r\n", encoding)
         assert token() == encoding
 

@@ -35,8 +35,7 @@ def value_of(key, config):
 @pytest.mark.parametrize(
     "content",
     [
-        *(CLEAN.encode(name) for name in ("utf-8-sig", "utf-16")),
-        f"\ufeff{CLEAN}".encode("utf-16-be"),
+        CLEAN.encode("utf-8-sig"),
         CLEAN.replace("\n", "\r\n"),
         CLEAN.replace("\n", "\r"),
         CLEAN.replace("\n", "\t\n"),
@@ -68,9 +67,9 @@ def test_an_ordinary_file_gives_the_result_of_a_clean_one(read, content):
         (CLEAN.encode("cp1252"), 1, "Windows-1252"),
         ("node:\n  tags: {a: Москва}".encode("cp1251"), 2, "another encoding"),
         (b"node: {id: a}\n" + "network: {}\r\n".encode("utf-16-le"), 2, "PowerShell's >>"),
-        ("node: {id: a}\r\n".encode("utf-16") + b"network: {id: 12}", 2, "another encoding"),
+        (CLEAN.encode("utf-16"), 1, "UTF-16"),
         ("node: {id: a}".encode("utf-16-be"), 1, "NUL bytes"),
-        (CLEAN.encode("utf-32"), 1, "NUL bytes"),
+        (CLEAN.encode("utf-32"), 1, "another encoding"),
     ],
     ids=ascii,
 )

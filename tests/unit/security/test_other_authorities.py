@@ -76,10 +76,19 @@ def start(directory, chain, authorities, crl):
         ([LEAF], [MIDDLE], revoking(MIDDLE, 99)),
         ([LEAF, MIDDLE], [ROOT], revoking(MIDDLE, 99)),
         ([LEAF, MIDDLE], [ROOT], revoking(MIDDLE, 99, encoding=Encoding.DER)),
-        ([LEAF, MIDDLE], [ROOT], revoking(MIDDLE, 99).decode().encode("utf-16")),
+        ([LEAF, MIDDLE], [ROOT], revoking(MIDDLE, 99).decode().encode("utf-8-sig")),
         ([LEAF, MIDDLE], [ROOT, SIBLING], revoking(SIBLING, 7)),
     ],
-    ids=["plain root", "chain", "middle as ca", "leaf alone", "crl of middle", "der", "utf-16", "serial of another ca"],
+    ids=[
+        "plain root",
+        "chain",
+        "middle as ca",
+        "leaf alone",
+        "crl of middle",
+        "der",
+        "bom",
+        "serial of another ca",
+    ],
 )
 def test_an_ordinary_chain_is_accepted(tmp_path, chain, authorities, crl):
     assert start(tmp_path, chain, authorities, crl).ends_ms
@@ -176,9 +185,10 @@ def test_a_pem_file_in_utf_16_is_told_so(tmp_path):
     ("second", "cause"),
     [
         (revoking(ROOT, 2)[:-40], "may be cut"),
-        (revoking(ROOT, 2).decode().encode("utf-16-le"), "(?i:UTF-16)"),
+        (revoking(ROOT, 2)[:12], "may be cut"),
+        (revoking(ROOT, 2).decode().encode("utf-16-le"), "UTF-16"),
     ],
-    ids=["cut", "appended by PowerShell"],
+    ids=["cut", "cut in its first line", "appended by PowerShell"],
 )
 def test_a_list_that_cannot_be_read_is_not_left_out(tmp_path, second, cause):
     with pytest.raises(ConfigError, match=cause):

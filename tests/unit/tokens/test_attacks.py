@@ -160,8 +160,7 @@ def test_a_broken_key_set_does_not_hold_up_a_revocation(files):
     assert "expected a JSON Web Key Set" in tokens.problems(NOW * 1000)[0]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_key_set_may_be_saved_by_windows(files, encoding):
+def test_a_key_set_may_be_saved_by_windows(files):
     keys = files / "keys.json"
-    keys.write_text(keys.read_text(), encoding=encoding)
+    keys.write_text(keys.read_text(), encoding="utf-8-sig")
     assert trusting(files).identify(signed(), NOW * 1000).subject == "billing"

@@ -23,7 +23,7 @@ def revoked(tokens, subject, at_s=0, token_id=""):
 @pytest.mark.parametrize(
     "raw",
     [
-        *(TEXT.encode(encoding) for encoding in ("utf-8", "utf-8-sig", "utf-16")),
+        *(TEXT.encode(encoding) for encoding in ("utf-8", "utf-8-sig")),
         TEXT.replace("\r\n", "\r").encode(),
         "# für Jörg\nsub billing # Jörg\njti 3f2a".encode(),
         "sub billing\n".encode("utf-8-sig") + "jti 3f2a\n".encode("utf-8-sig"),
@@ -98,6 +98,9 @@ UNREADABLE = {
     "PowerShell has appended to a comment": b"# left" + "sub eve\r\n".encode("utf-16-le"),
     "joined with UTF-16": b"sub bob\n" + "sub eve\r\n".encode("utf-16"),
     "bash has appended to UTF-16": "sub bob\r\n".encode("utf-16") + b"sub eve\n",
+    "cmd has appended what is valid UTF-16": "sub bob".encode("utf-16") + b"\r\nsub eve \r\n",
+    "two lines in one": b"sub annsub bob\n",
+    "two entries in one line": b"sub bob jti 3f2a\n",
     "cut within a letter": "sub Jö".encode()[:-1],
     "overwritten by a crash": bytes(8),
 }
@@ -113,7 +116,7 @@ def test_a_file_that_cannot_be_read_prevents_a_start_and_lifts_nothing(file, raw
         Tokens("planet", revoked_file=str(file))
 
 
-@pytest.mark.parametrize("cut", ["sub an", "sub ann", "sub ann\nsub bo"])
+@pytest.mark.parametrize("cut", ["", "sub an", "sub ann", "sub ann\nsub bo"])
 def test_a_file_that_ends_within_a_line_lifts_nothing_until_it_has_its_line_break(file, cut, caplog):
     file.write_text("sub ann\nsub bob\n")
     tokens = Tokens("planet", revoked_file=str(file))
@@ -149,9 +152,6 @@ def test_an_error_never_lifts_a_revocation(file):
     [
         "sub ann, bob",
         "jti 3f2a,9c0d",
-        "sub annsub bob",
-        "sub ann jti 3f2a",
-        "sub ann\\nsub bob",
         "sub ann (left in May)",
         "sub ann -- left",
         "sub ann\tleft",

@@ -18,6 +18,7 @@ from mpreg_core.sockets import certificate_of
 from mpreg_core.text_files import PEM_BYTES_MAX, read_text_file
 
 _PEM = re.compile(r"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
+_CUT_BEGIN = re.compile(r"^-{1,5}(?:B[A-Z0-9 ]*)?\Z", re.MULTILINE)
 _UNREADABLE = (ValueError, TypeError, x509.InvalidVersion, x509.DuplicateExtension)
 
 
@@ -41,7 +42,8 @@ class _List(NamedTuple):
 
 def load_pem_lists(pem: str) -> list[x509.CertificateRevocationList]:
     """Return all revocation lists in PEM; the library loads only the first. Raises `ValueError`."""
-    if len(blocks := _PEM.findall(pem)) < pem.count("-----BEGIN X509 CRL"):
+    blocks = _PEM.findall(pem)
+    if len(blocks) < pem.count("-----BEGIN X509 CRL") or _CUT_BEGIN.search(pem):
         raise ValueError("a list has no END line, so the file may be cut; copy it again")
     try:
         return [x509.load_pem_x509_crl(block.encode()) for block in blocks]

@@ -95,4 +95,4 @@ def _no_password() -> str:
 def reason_of(error: Exception) -> str:
     if isinstance(error, ssl.SSLError):
         return f"{error.reason or error}".lower().replace("_", " ")
-    return (error.strerror or str(error)).lower() if isinstance(error, OSError) else str(error)
+    return (error.strerror or str(error)).lower() if isinstance(error, OSError) and error.errno else str(error)

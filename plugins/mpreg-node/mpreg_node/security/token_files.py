@@ -25,12 +25,14 @@ _COMMENT = re.compile(r"\s+(?:#|//|;)|#\s|(?<=\S)#(?=[^#\s]+\s+[^#/;\s]|[a-z]+$)
 _DOUBTFUL = re.compile(
     r"""
       ^[^=]*[,;] | \t | \s(?:\(.*\)$|-+\s)  # a list, which `CN=Ann, O=Corp` is not, or a remark
-    | \S(?:jti|sub)\s | \s(?:jti|sub)[\s:=]  # two lines in one: `echo >>` to a file without a last line break
     | ^[$<`\[{*=] | ^(?:null|None|undefined)$  # what a script or an example left
     """,
     re.VERBOSE,
 )
 """A name without quotes that is allowed, but most likely not what its author meant."""
+
+_TWO_LINES = re.compile(r"\S(?:jti|sub)\s|\s(?:jti|sub)[\s:=]")
+"""What `echo >>` makes of a file without a last line break. Such a name needs quotes."""
 
 _LOST_LETTER = "\N{REPLACEMENT CHARACTER}"
 """An editor writes it if it has opened the file in the wrong encoding."""
@@ -45,7 +47,7 @@ class DoubtfulNameError(ConfigError):
 class Revocations(NamedTuple):
     """The entries of the lines that can be understood, and the errors about the others and about doubtful ones.
 
-    `may_be_cut` is true if the last line has no line break.
+    `may_be_cut` is true if the file does not end with a line break.
     """
 
     entries: frozenset[tuple[str, str]]
@@ -98,7 +100,7 @@ def read_revocations(file: str | None) -> Revocations:
             "placeholder; write one a line and remarks after ` #`, or put the name in quotes if it is right"
         )
         errors.append(DoubtfulNameError(message, where=REVOKED_FILE))
-    return Revocations(frozenset(found), errors, may_be_cut=text[-1:] not in ("", "\n"))
+    return Revocations(frozenset(found), errors, may_be_cut=not text.endswith("\n"))
 
 
 def _listed(numbers: list[int]) -> str:
@@ -121,6 +123,8 @@ def _entries(line: str) -> tuple[set[tuple[str, str]], bool]:
         names = [*(rest[: comment.start()] for comment in _COMMENT.finditer(rest)), rest]
         names.append(names[0].rstrip(",;"))
         if names[0].strip("\"'#") == "" or names[0][0] in "\"'" or (kind == "jti" and len(names[0].split()) > 1):
+            return set(), False
+        if _TWO_LINES.search(names[-1]):
             return set(), False
     is_doubtful = not quoted and _DOUBTFUL.search(names[-1]) is not None
     if kind == "jti" and not quoted:  # an id hardly has a `#`

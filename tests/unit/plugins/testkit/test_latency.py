@@ -26,7 +26,7 @@ def read(tmp_path):
 SAME = {
     "csv": CSV,
     "bom and crlf": "\ufeff" + CSV.replace("\n", "\r\n"),
-    "utf-16 with tabs": CSV.replace(",", "\t").encode("utf-16"),
+    "tabs": CSV.replace(",", "\t").encode("utf-8-sig"),
     "semicolons and decimal commas": CSV.replace(",", ";").replace(".", ","),
     "three decimals after a comma": ";eu;us;ap\neu;;77,000;120,500\nus;;;190,000\n",
     "a title, a comment and empty rows": "Round trips, May,,,\n# by ping\n\n" + CSV + ",,,\n",

@@ -25,7 +25,7 @@ def read(tmp_path):
     ("text", "columns"),
     [
         ("\ufeffarrival,cost\r\n1,0.5\r\n3,1200\r\n,\r\n\r\n", {}),
-        ("arrival\tcost\n3\t1200\n1\t0,5".encode("utf-16"), {}),
+        ("arrival\tcost\n3\t1200\n1\t0,5".encode("utf-8-sig"), {}),
         ("sep=;\narrival;Durée\n1;0,5\n3;1.200".encode("utf-8-sig"), {"cost": "durée"}),
         ('Requests, May\n\n,Arrival , Cost\n,"1",.5\n# a comment\n,3,"1,200"', {}),
         ("arrival,cost\n1,500ms\narrival,cost\n3,20m", {}),
@@ -166,7 +166,7 @@ LINES = json_lines({"arrival": 1, "cost": 0.5}, {"cost": 1.2e3, "arrival": 3})
     [
         (LINES, {}),
         (LINES, {"decimal": "comma"}),
-        (f"# exported\n\n{LINES}".replace("\n", "\r\n").encode("utf-16"), {}),
+        (f"# exported\n\n{LINES}".replace("\n", "\r\n").encode("utf-8-sig"), {}),
         (gzip.compress(LINES.encode()), {}),
         (gzip.compress(b"arrival,cost\n1,0.5\n") + gzip.compress(b"arrival,cost\n3,1200\n"), {}),
         (json_lines({"Arrival": "1", "a": {"ms": 500}}, {"Arrival": 3, "a": {"ms": 1200000}}), {"cost": "a.ms"}),
@@ -221,12 +221,11 @@ def test_a_bad_published_file_is_refused(read, text, message):
     ("raw", "message"),
     [
         (b"arrival,cost\r\n0,1\r\n0,1" + b"," * 200, "line 3: expected at most .* in a line"),
-        (("arrival,cost\n0,1" + "," * 200).encode("utf-16"), "line 2: expected at most .* in a line"),
         (gzip.compress(LINES.encode() + b"{" * 200), "line 3: expected at most .* in a line"),
         (b"arrival,cost\n0,1" + b',"\n"' * 50, "line 2: expected a row of CSV.*more than 100 characters"),
         (gzip.compress(b"arrival,cost\n" + b"0,1\n" * 300), "after unpacking"),
     ],
-    ids=["csv", "utf-16", "json", "quoted line ends", "gzip"],
+    ids=["csv", "json", "quoted line ends", "gzip"],
 )
 def test_lines_rows_and_unpacked_files_are_bounded(read, monkeypatch, raw, message):
     monkeypatch.setattr("mpreg_testkit.traces.files.FILE_BYTES_MAX", 1_000)
