@@ -1,17 +1,12 @@
 """Capped exponential backoff."""
 
-from typing import Generic, TypeVar
-
 from msgspec import Struct
-
-Delay = TypeVar("Delay", int, float)
-"""As a type parameter, it would keep the fields of `Backoff` from being pickled."""
 
 _DOUBLINGS_MAX = 64
 """Takes a nanosecond beyond any limit. Without it, a long outage would overflow a float."""
 
 
-class Backoff(Struct, Generic[Delay], frozen=True):  # noqa: UP046
+class Backoff[Delay: (int, float)](Struct, frozen=True):
     """Capped exponential backoff: delays that double from `first` up to `limit`, in any one unit.
 
     It has no state and no jitter. The caller keeps its count of attempts or its last delay, and draws jitter from its

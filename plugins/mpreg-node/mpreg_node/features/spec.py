@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     from mpreg_node.kernel.migration import StrategyMigration
     from mpreg_node.kernel.state import NodeState
 
-FeatureT = TypeVar("FeatureT", bound=Feature)
 
 type FindStrategy = Callable[[Family, str], Any]
 
@@ -128,7 +127,7 @@ class FeatureAccess:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FeatureSpec(Generic[FeatureT]):  # noqa: UP046  # `get_type_hints` would miss a type parameter
+class FeatureSpec[FeatureT: Feature]:
     """A feature that every node with this distribution has.
 
     - `name`: lower case, digits, `_`, `-`. Programs ask for the feature by it: `node.feature("queues")`.

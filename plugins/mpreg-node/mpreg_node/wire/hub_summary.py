@@ -38,7 +38,7 @@ class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
     `ids` are the present nodes. `failed` are those that failed there, and neither left nor recovered. A relayed summary
     has neither. Versions are ordered by `incarnation`, `sequence`, `word`, and then status precedence. `word` counts
     how often the relaying hub has revised this version. `protocol_min` is the lowest version of the core protocol among
-    the hub and the present nodes below it. Only 0.5.0 reads it, before it accepts `require_balancer`.
+    the hub and the present nodes below it.
 
     `services` is None in a summary that was made from a member record, and so has no counts. Otherwise it is
     `no_services`.

@@ -223,8 +223,7 @@ class Dispatcher:
         """
         if not pending.search.is_new or pending.is_retry or pending.is_hedge or pending.hedge_ms:
             return None
-        selection = pending.flow.selection
-        if selection is not None and selection.key:  # a shortcut only knows shares
+        if (selection := pending.flow.selection) is not None and selection.key:  # a shortcut only knows shares
             return None
         if (shortcut := self._shortcuts.pick(hop, pending.path)) is None:
             return None

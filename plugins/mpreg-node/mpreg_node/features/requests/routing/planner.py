@@ -228,11 +228,8 @@ class Planner:
             offers = [offer for offer in offers if offer.stack.tier == state.lower and not offer.is_uplink]
         choices = list(self._local(service, demand))
         members = [choice for offer in offers for choice in self._remote(service, offer, demand)]
-        fallbacks: list[BackendChoice] = []
-        is_partial = False
-        if selection.has_tags_or_key:
-            fallbacks += _unresolved(offers, demand)
-            is_partial = any(_lacks_labels(it, demand) for each in offers for it in each.groups)
+        fallbacks = list(_unresolved(offers, demand)) if selection.has_tags_or_key else []
+        is_partial = selection.has_tags_or_key and any(_lacks_labels(it, demand) for row in offers for it in row.groups)
         parent = state.parent if demand.scope not in ("here", "below") and not demand.is_confined else None
         up = [] if parent is None else [self._default_route(parent, demand)]
         is_leaf = state.upper == "local"
