@@ -69,6 +69,7 @@ class Site:
         )
         self.hub = tools.node(folder, config, ports=tools.free_ports())
         self.until(self.hub.start().answers, 40, "the hub serves")
+        self.until(lambda: self.hub.ask("GET", "/readyz")[0] == 200, 40, "its gateway listens")
         self.url, self.headers = f"http://127.0.0.1:{gateway}", {"Authorization": f"Bearer {token(3_600)}"}
         self.env = {
             **os.environ,
