@@ -44,7 +44,7 @@ class TokenSource:
             try:
                 self._token = self._checked(self._source(), where) or self._token
             except OSError as error:
-                self.problem = ConfigError(f"expected a file with a token: {error}", where="MPREG_TOKEN_FILE")
+                self.problem = ConfigError(f"expected a file with a token: {error}", where=where)
             except ConfigError as error:
                 self.problem = error
         if self._token:
