@@ -132,8 +132,8 @@ class HoldPolicy:
             is_early = now_ns < since_ns + GONE_NS  # a proxy may have waited longer for a ticket
             if (is_early or seen is not None) and self._is_hub_draining():
                 return True  # its clients are moving, and this node may never have called them
-            if is_early and self._has_hub_changed(GONE_NS):
-                return True
+            if is_early and (self._has_hub_changed(GONE_NS) or (seen is not None and flow.is_proxied)):
+                return True  # a proxy's hub may only be silent
             if now_ns < pending.started_ns + MOVING_NS and self.is_transient(pending):
                 return True
         lost = self._gone.things(now_ns)
