@@ -119,6 +119,7 @@ from mpreg_core.contracts.events import ClusterTakenOver as ClusterTakenOver
 from mpreg_core.contracts.events import Compacted as Compacted
 from mpreg_core.contracts.events import CoreFailed as CoreFailed
 from mpreg_core.contracts.events import Decided as Decided
+from mpreg_core.contracts.events import DecisionSkipped as DecisionSkipped
 from mpreg_core.contracts.events import Delivered as Delivered
 from mpreg_core.contracts.events import Event as Event
 from mpreg_core.contracts.events import FrameDropped as FrameDropped

@@ -288,6 +288,17 @@ class CoreFailed(Event, frozen=True):
     count: int
 
 
+class DecisionSkipped(Event, frozen=True):
+    """The node cannot decode what its pool has committed for `key`, and has not applied it.
+
+    `key` is empty for the snapshot of another member. At most one event a second; `count` has them all.
+    """
+
+    key: str
+    error: str
+    count: int
+
+
 class StateChanged(Event, frozen=True):
     """A replicated key changed at this node."""
 

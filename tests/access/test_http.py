@@ -225,8 +225,8 @@ def test_each_event_has_a_rule():
     kinds = {it.__name__ for it in Event.__subclasses__() if it.__module__ == events.__name__}
     shown = {*event_access.ABOUT_NODES, *event_access.ABOUT_INSTANCES, *event_access.BY_NAME}
     for_viewers = {
-        "Closed", "ClusterRefused", "Compacted", "CoreFailed", "FrameDropped", "JournalDamaged", "SnapshotInstalled",
-        "StorageFailed", "StrategyFailed",
+        "Closed", "ClusterRefused", "Compacted", "CoreFailed", "DecisionSkipped", "FrameDropped", "JournalDamaged",
+        "SnapshotInstalled", "StorageFailed", "StrategyFailed",
     }  # fmt: skip
     assert sorted(kinds) == sorted((*shown, *for_viewers, *(it.__name__ for it in MEASUREMENTS)))
 

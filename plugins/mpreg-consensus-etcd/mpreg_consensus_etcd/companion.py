@@ -343,7 +343,9 @@ class Companion:
         name = found.key.decode(errors="replace").removeprefix(self._keys)
         try:
             record = msgspec.msgpack.decode(found.value, type=Record) if found.value else None
-        except DECODE_ERRORS:  # somebody else wrote it
+        except DECODE_ERRORS as error:
+            text = "cannot decode %r in etcd, so it counts as absent: %s; keep other programs out of this prefix"
+            logger.error(text, found.key, error, extra={"event": "EtcdValueSkipped"})
             record = None
         return Entry(name, found.mod_revision, record)
 

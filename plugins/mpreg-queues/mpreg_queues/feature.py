@@ -116,8 +116,8 @@ class Queues(Feature, Timer):
         elif broker is not None and event.key.startswith((PAGE_PREFIX, DELIVERIES_PREFIX)):
             try:
                 broker.on_decided(event)
-            except ValueError, MsgspecError:
-                self._state.count("mpreg_state_refused_total", code="bad_decree")
+            except (ValueError, MsgspecError) as error:
+                self._state.skip_decision(stack.pool, event.key, error)
 
     def _on_read(self, stack: PoolStack, event: ReadDone) -> None:
         broker = self.brokers.get(stack.pool)

@@ -45,7 +45,7 @@ GROWING = 3
 """A table with so many pods grows with them. Fewer may be a last value, such as the founder of a pool."""
 
 SETTLE_S = 20
-BUGS = ("CoreFailed", "StrategyFailed", "HttpFailed")
+BUGS = ("CoreFailed", "DecisionSkipped", "StrategyFailed", "HttpFailed")
 
 
 class Run:

@@ -16,6 +16,7 @@ from mpreg_core.contracts.events import (
     ChannelRefused,
     ClusterChanged,
     CoreFailed,
+    DecisionSkipped,
     FrameDropped,
     JoinRefused,
     JournalDamaged,
@@ -187,6 +188,7 @@ TOLD = [
         "ERROR",
         "internal error of mpreg or a plugin in a frame, from b: KeyError",
     ),
+    (DecisionSkipped("f/k", "truncated", 1), "node", "ERROR", "cannot decode what regional:eu has committed for f/k"),
     (RoundTrip("b", 5), "", "", ""),
 ]
 

@@ -13,9 +13,9 @@ from msgspec import Struct
 from mpreg_client.wire.services import CONTINUED
 from mpreg_core.api.identity import Identity
 from mpreg_core.api.state import Scope
-from mpreg_core.contracts.events import Closed, Event, FrameDropped, NodeStateChanged, Occurrence
+from mpreg_core.contracts.events import Closed, DecisionSkipped, Event, FrameDropped, NodeStateChanged, Occurrence
 from mpreg_core.contracts.members import GRAVITY, Address, Member, NetworkCoordinates, Speaks
-from mpreg_core.errors import UnavailableError
+from mpreg_core.errors import UnavailableError, in_words
 from mpreg_core.frames.codec import FrameError, encode_fields
 from mpreg_core.ids import (
     LOWER_POOL,
@@ -321,6 +321,12 @@ class NodeState:
         total = self._drops.add(self.now_ns, (plane, reason), count)
         if total:
             self.emit(None, FrameDropped(plane, reason, str(source), total, detail))
+
+    def skip_decision(self, pool: PoolId, key: str, error: Exception) -> None:
+        """Count and report a committed value that cannot be decoded, or a snapshot if `key` is empty."""
+        self.count("mpreg_state_refused_total", code="bad_decree" if key else "bad_snapshot")
+        if total := self._drops.add(self.now_ns, pool):
+            self.notify(pool, DecisionSkipped(key, f"{in_words(error):.200}", total))
 
     def emit(self, stack: object, event: Event) -> None:
         """Queue an event of a pool, or of the whole node (None). The kernel dispatches it later in this step."""

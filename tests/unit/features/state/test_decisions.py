@@ -10,7 +10,7 @@ from fleets import formed
 from mpreg_core import limits
 from mpreg_core.contracts.consensus import Proposal, ProposalView
 from mpreg_core.contracts.effects import Emit
-from mpreg_core.contracts.events import Decided, ReadDone, SnapshotInstalled, StateChanged
+from mpreg_core.contracts.events import Decided, DecisionSkipped, ReadDone, SnapshotInstalled, StateChanged
 from mpreg_core.errors import (
     InvalidInputError,
     NoQuorumError,
@@ -80,6 +80,10 @@ def decide(hub, proposal, index, status="committed", **more):
     hub.fed.world.command("r-us", lambda core: core.decisions.on_decided(stack, event))
 
 
+def skipped(hub):
+    return [each.event.key for each in hub.node.events if isinstance(each.event, DecisionSkipped)]
+
+
 def counted(hub, name):
     return {dict(labels).get("code", dict(labels).get("outcome")): n for (each, labels), n in hub.state.counters.items()
             if each == name}  # fmt: skip
@@ -138,11 +142,12 @@ def test_a_rejected_proposal_was_overtaken_if_another_decision_has_its_place(hub
 @pytest.mark.parametrize(
     "value", [b"\xc1", msgspec.msgpack.encode(Decree("federation", b"{")), msgspec.msgpack.encode(Decree("f", b"\xff"))]
 )
-def test_a_decision_that_cannot_be_read_changes_nothing_and_is_counted(hub, value):
+def test_a_decision_that_cannot_be_read_changes_nothing_and_is_reported(hub, value):
     token, proposal = propose(hub)
     decide(hub, proposal, 5, value=value)
     assert not hub.node.results[token].applied
     assert counted(hub, "mpreg_state_refused_total") == {"bad_decree": 1}
+    assert skipped(hub) == [proposal.key]
 
 
 def test_a_decision_that_is_not_above_what_its_proposer_knew_is_counted_and_not_taken(hub):
@@ -335,7 +340,8 @@ def test_a_member_that_missed_decisions_has_them_from_a_snapshot_and_tells_them_
         assert told == ["k"]
 
 
-def test_a_snapshot_that_is_none_changes_nothing_and_is_counted(hub):
+def test_a_snapshot_that_is_none_changes_nothing_and_is_reported(hub):
     stack = hub.state.stack_of("global")
     hub.fed.world.command("r-us", lambda core: core.state.emit(stack, SnapshotInstalled(b"\xc1")))
     assert counted(hub, "mpreg_state_refused_total") == {"bad_snapshot": 1}
+    assert skipped(hub) == [""]

@@ -100,6 +100,17 @@ async def test_a_restore_is_detected_although_the_revision_has_grown_again(tmp_p
 
 
 @pytest.mark.slow
+async def test_a_value_that_cannot_be_decoded_is_logged(tmp_path, caplog):
+    with Etcd(tmp_path) as servers:
+        servers.wait()
+        async with companions(servers) as members:
+            await members.follow("a")
+            servers.call("/v3/kv/put", key="/mpreg/f/p/keys/foreign", value="v")
+            await write(members, "a", "own")
+    (line,) = (it.getMessage() for it in caplog.records if getattr(it, "event", "") == "EtcdValueSkipped")
+    assert "/mpreg/f/p/keys/foreign" in line
+
+
 async def test_a_restart_is_not_taken_for_a_restore(tmp_path):
     with Etcd(tmp_path) as servers:
         servers.wait()

@@ -15,6 +15,7 @@ from mpreg_core.contracts.events import (
     ClusterRefused,
     ClusterTakenOver,
     CoreFailed,
+    DecisionSkipped,
     FrameDropped,
     JoinRefused,
     JournalDamaged,
@@ -211,6 +212,11 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
     ),
     ClusterTakenOver: lambda pool, event: (INFO, f"took over instance {event.cluster} from {event.hub}"),
     CoreFailed: _core_failed,
+    DecisionSkipped: lambda pool, event: (
+        ERROR,
+        f"cannot decode what {pool} has committed for {event.key or 'its snapshot'}, so this node lacks it: "
+        f"{event.error}; if a later release wrote it, upgrade this node; else write it again, or restore a backup",
+    ),
     FrameDropped: _dropped,
     JoinRefused: _join_refused,
     LeaderChanged: lambda pool, event: (INFO, f"{pool} follows {event.leader or 'no leader'} in term {event.term}"),

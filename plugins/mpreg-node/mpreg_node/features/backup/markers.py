@@ -89,5 +89,5 @@ class Markers:
             for scope, path, payload in _entries.decode(event.value):
                 if (full := read_path(scope, path)).key == RESTORED and full.pool == stack.pool:
                     self._replication.on_remote(stack, state_item(full, payload, event.proposer, self._state.wall_ms))
-        except (*DECODE_ERRORS, ValueError):
-            self._state.count("mpreg_state_refused_total", code="bad_decree")
+        except (*DECODE_ERRORS, ValueError) as error:
+            self._state.skip_decision(stack.pool, event.key, error)

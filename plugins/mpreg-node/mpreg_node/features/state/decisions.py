@@ -530,7 +530,7 @@ class Decisions(Feature):
 
     def _is_void(self, own: Decided) -> bool:
         if own.status == "committed":
-            with suppress(*DECODE_ERRORS, ValueError):  # `_apply` has counted it
+            with suppress(*DECODE_ERRORS, ValueError):  # `_apply` has reported it
                 decree = _decrees.decode(own.value)
                 return decree.epoch < self._replication.store.epoch(read_path(decree.scope, own.key))
         return False
@@ -555,8 +555,8 @@ class Decisions(Feature):
         try:
             decree = _decrees.decode(event.value)
             full, text = read_path(decree.scope, event.key), encode_value(decode_value(decree.value))
-        except ValueError, RecursionError, msgspec.MsgspecError, InvalidInputError:
-            self._state.count("mpreg_state_refused_total", code="bad_decree")
+        except (ValueError, RecursionError, msgspec.MsgspecError, InvalidInputError) as error:
+            self._state.skip_decision(stack.pool, event.key, error)
             return None
         if len(self._indexes) < INDEXES_MAX or full in self._indexes:
             self._indexes[full] = max(event.index, self._indexes.get(full, 0))
@@ -603,8 +603,8 @@ class Decisions(Feature):
             for full, payload in read_snapshot(event.state)[1]:
                 item = state_item(full, payload, self._state.id, self._state.wall_ms)
                 self._replication.on_remote(stack, item)
-        except ProtocolError, ValueError:
-            self._state.count("mpreg_state_refused_total", code="bad_snapshot")
+        except (ProtocolError, ValueError) as error:
+            self._state.skip_decision(stack.pool, "", error)
 
     def _wait(self, name: str, answer: Answer, timeout_ns: int) -> None:
         self._waiting[name] = answer
