@@ -148,7 +148,7 @@ class Client(Federation):
     :raises UnavailableError: on entering, if no hub responds.
     :raises UnauthenticatedError: on entering, if the hubs refuse the token.
     :raises WrongFederationError: on entering, if the hubs belong to another federation.
-    :raises WrongVersionError: on entering, if only hubs of a release before 0.5.0 respond.
+    :raises WrongVersionError: on entering, if each hub that responds is too old.
 
     Example::
 

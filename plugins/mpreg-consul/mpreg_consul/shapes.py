@@ -4,7 +4,7 @@ A shape is `str`, `int` or `bool`, a list of one shape, or a dict of fields. A m
 Fields of features that mpreg lacks have Go's zero value, so `Service.Kind != "connect-proxy"` selects all.
 """
 
-type Shape = "type | list[Shape] | dict[str, Shape]"
+type Shape = type | list[Shape] | dict[str, Shape]
 
 ANY_KEY = "*"
 

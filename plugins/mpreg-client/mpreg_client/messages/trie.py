@@ -6,7 +6,7 @@ al. 2013, "The Adaptive Radix Tree"): a branch with one pattern is that pattern 
 
 from mpreg_core.names import matches
 
-type Node = dict[str | None, "Node | str"]
+type Node = dict[str | None, Node | str]
 """Word -> the next node, or the only pattern with that prefix. The pattern that ends at this node is under None."""
 
 
