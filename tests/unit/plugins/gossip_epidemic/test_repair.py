@@ -281,12 +281,13 @@ def test_the_messages_that_fill_an_empty_member_grow_with_the_keys_and_no_faster
     p.run(20)
     p.frames.clear()
     p.items = 0
-    joiner = p.add("j", "eu")
-    p.tell(joiner, [node.me for node in p.nodes.values()])
+    p.add("j", "eu")
+    for node in p.nodes.values():
+        p.tell(node, [each.me for each in p.nodes.values()])
     p.run(10, p.in_sync)
     parts = keys * 540 // CHUNK_BYTES_MAX
     assert p.items < keys * 1.1
-    assert sum(p.frames.values()) < 3 * parts + 100
+    assert sum(p.frames.values()) < 6 * parts + 100, "a chunk takes three messages, and a refused fetch two"
 
 
 def test_the_rest_is_given_as_the_member_takes_it_in_and_is_forgotten_after_a_second(machine, member, replica, item):
