@@ -372,13 +372,11 @@ class EpidemicMachine:
         return [Send(to, Digest(self._replica.root(), self._recent.slices(now_ns)))]
 
     def _on_digest(self, now_ns: int, sender: NodeId, message: Digest) -> Effects:
-        sends = self._repair_sender.send_next(now_ns, sender)
-        if not sends:
-            branches = self._anti_entropy.on_root(sender, message.root)
-            self._lanes.on_compared(sender, differs=bool(branches))
-            if branches and not self._fetcher.may_compare(now_ns):
-                return self._messages.on_digest(now_ns, sender, message)
-            sends = self._lanes.route(sender, branches) + self._messages.on_digest(now_ns, sender, message)
+        branches = self._anti_entropy.on_root(sender, message.root)
+        self._lanes.on_compared(sender, differs=bool(branches))
+        if branches and not self._fetcher.may_compare(now_ns):
+            return self._messages.on_digest(now_ns, sender, message)
+        sends = self._lanes.route(sender, branches) + self._messages.on_digest(now_ns, sender, message)
         if sends:
             self._counters.differing += 1
             self._reset_backoff(now_ns)

@@ -7,7 +7,7 @@ The exchanges are stateless: each response depends only on what the responder ho
     Digest -> Ids -> News or Pull -> News                                        the recent messages, by their ids
 
 Large items and long repairs are offered instead: Offer -> Fetch -> News, Fetched (`mpreg_core.toolbox.ItemOffers`).
-A member that the sender does not know yet gets a long repair in chunks.
+A member that the sender does not know yet gets only one chunk of a long repair.
 """
 
 from typing import Annotated, get_args
@@ -49,7 +49,7 @@ class Slice(Struct, frozen=True, array_like=True):
 
 
 class News(Struct, frozen=True, array_like=True, tag=1):
-    """Items that are pushed, or sent as a `repair`. With `more`, the receiver should request the next chunk."""
+    """Items that are pushed, or sent as a `repair`. With `more`, the receiver should compare again."""
 
     items: Annotated[tuple[Carried, ...], Meta(max_length=PARTS_MAX)]
     repair: bool = False

@@ -1,14 +1,11 @@
-"""Flow control for anti-entropy: chunked transfers, a token bucket, and suppression of duplicate requests.
+"""Flow control for anti-entropy: offers, a token bucket, and suppression of duplicate requests.
 
 A member that lacks much gets an offer, and fetches the items at its own pace. A member that the sender does not know
-yet gets one chunk, and the sender keeps a cursor. When the member has applied a chunk (`News.more`), it sends a
-`Digest`, which releases the next.
+yet gets one chunk, and then compares again (`News.more`).
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import islice
-
-from msgspec import Struct
 
 from mpreg_core import NS_PER_S, Item, NodeId, Send
 from mpreg_core.toolbox import OFFERED_MAX, Fetch, ItemOffers
@@ -20,29 +17,14 @@ from mpreg_gossip_epidemic.recent import Recent, version_id
 CHUNK_BYTES_MAX = 32 * 1024
 """A chunk ends with the item that reaches this size."""
 
-WINDOW_MAX = 8
-"""Extra chunks that a transfer may have in flight, so that a distant member need not wait for each."""
-
 REPAIR_BYTES_PER_S = 4 * 1024 * 1024
 """Rate and burst of the token bucket for all repairs that a node sends."""
-
-TRANSFERS_MAX = 64
-TRANSFER_NS = NS_PER_S
-"""A transfer expires after this time and the trees are compared again: other members may have sent some."""
 
 PENDING_MAX = 4096
 
 SENT_MAX = 16_384
 SENT_NS = NS_PER_S // 2
 """A sent item counts as in flight for one to two times this, or until many more were sent."""
-
-
-class Transfer(Struct):
-    """The items left to send to one member. `items` is no generator, because the recorder copies the node."""
-
-    items: Iterator[Carried]
-    until_ns: int
-    ahead: int = WINDOW_MAX
 
 
 class RepairSender:
@@ -54,40 +36,16 @@ class RepairSender:
         self._options = options
         self._tokens = float(REPAIR_BYTES_PER_S)
         self._refilled_ns = now_ns
-        self._transfers: dict[NodeId, Transfer] = {}
         self.items = 0
         self.refusals = 0
 
     def send(self, now_ns: int, to: NodeId, items: Iterable[Carried]) -> list[Send]:
-        """Return an offer of the items, or the messages for their first chunk. `send_next` then continues."""
+        """Return an offer of the items, or the messages for their first chunk."""
         if to in self.offers.peers:
             items = list(islice(items, OFFERED_MAX))
             if self.offers.are_offered(to, found := [carried.item for carried in items]):
                 return self.offers.offer(now_ns, to, found)
-        transfer = Transfer(iter(items), now_ns + TRANSFER_NS)
-        sends, more = self._next_chunk(now_ns, to, transfer)
-        if more:
-            self._transfers.pop(to, None)
-            if len(self._transfers) == TRANSFERS_MAX:
-                del self._transfers[next(iter(self._transfers))]
-            self._transfers[to] = transfer
-        return sends
-
-    def send_next(self, now_ns: int, to: NodeId) -> list[Send]:
-        """Return the next chunk for a member that applied one, or two while the window grows. Empty if done."""
-        transfer = self._transfers.get(to)
-        if transfer is None:
-            return []
-        sends: list[Send] = []
-        more = transfer.until_ns > now_ns
-        for _ in range(2 if transfer.ahead else 1):
-            if more:
-                chunk, more = self._next_chunk(now_ns, to, transfer)
-                sends += chunk
-        transfer.ahead = max(0, transfer.ahead - 1)
-        if not more:
-            del self._transfers[to]
-        return sends
+        return self._first_chunk(now_ns, to, items)
 
     def on_fetch(self, now_ns: int, to: NodeId, fetch: Fetch) -> list[Send]:
         """Return the response to a `Fetch`."""
@@ -111,13 +69,13 @@ class RepairSender:
         self.refusals += self._tokens <= 0
         return self._tokens > 0
 
-    def _next_chunk(self, now_ns: int, to: NodeId, transfer: Transfer) -> tuple[list[Send], bool]:
-        """The messages for the next part, urgent items first, and whether there may be more."""
+    def _first_chunk(self, now_ns: int, to: NodeId, items: Iterable[Carried]) -> list[Send]:
+        """Return the messages for one chunk, urgent items first."""
         if not self._has_tokens(now_ns):
-            return [], False
+            return []
         chunk: list[Carried] = []
         size = 0
-        for carried in transfer.items:
+        for carried in items:
             chunk.append(carried)
             size += carried_bytes(carried)
             if size >= CHUNK_BYTES_MAX:
@@ -127,7 +85,7 @@ class RepairSender:
         chunk.sort(key=lambda carried: carried.item.priority)
         more, options = size >= CHUNK_BYTES_MAX, self._options
         messages = pack(chunk, options.max_message_size, options.compression_enabled, repair=True, more=more)
-        return [Send((to,), message, lane) for message, lane in messages], more
+        return [Send((to,), message, lane) for message, lane in messages]
 
 
 class RecentlySent:

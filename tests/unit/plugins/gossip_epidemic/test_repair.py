@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from msgspec import structs
 
 from mpreg_core import Emit, ns
-from mpreg_gossip_epidemic.messages import Branch, Branches, Carried, Digest, Ids, Leaves, News, Packed, Stamps, Want
+from mpreg_gossip_epidemic.messages import Branch, Carried, Digest, Ids, Leaves, News, Packed, Stamps, Want
 from mpreg_gossip_epidemic.recent import version_id
 from mpreg_gossip_epidemic.repair_limits import CHUNK_BYTES_MAX, REPAIR_BYTES_PER_S
 
@@ -268,7 +268,6 @@ def test_an_unknown_member_that_misses_much_gets_a_bounded_part_and_asks_again(p
     parts = 500 / (CHUNK_BYTES_MAX // 4000 + 1)  # a chunk ends with the item that reaches the size
     assert p.frames["News"] + p.frames["Packed"] >= parts
     assert p.frames["Digest"] > parts / 2
-    assert p.frames["Leaves"] < parts / 2, "the tree is not searched for each part"
 
 
 @pytest.mark.slow
@@ -288,24 +287,6 @@ def test_the_messages_that_fill_an_empty_member_grow_with_the_keys_and_no_faster
     parts = keys * 540 // CHUNK_BYTES_MAX
     assert p.items < keys * 1.1
     assert sum(p.frames.values()) < 6 * parts + 100, "a chunk takes three messages, and a refused fetch two"
-
-
-def test_the_rest_is_given_as_the_member_takes_it_in_and_is_forgotten_after_a_second(machine, member, replica, item):
-    held = replica()
-    for i in range(1000):
-        held.put(item(f"key/{i}", size=1000))
-    m = machine("random", member("me"), held, compression_enabled=False)
-
-    def parts(sends):
-        return [len(send.message.items) for send in sends if isinstance(send.message, News)]
-
-    lacks_all = Leaves(tuple(Branch(branch, ()) for branch in range(64)))
-    (first,) = parts(m.on_message(0, "a", lacks_all))
-    assert first * 1000 < CHUNK_BYTES_MAX < (first + 1) * 1050
-    assert parts(m.on_message(1, "b", Digest(0))) == [], "only who lacks something gets the rest"
-    assert [parts(m.on_message(2, "a", Digest(0))) for _ in range(10)] == [[first] * 2] * 8 + [[first]] * 2
-    (again,) = m.on_message(10**9, "a", Digest(0))
-    assert isinstance(again.message, Branches)
 
 
 @pytest.mark.slow
