@@ -28,8 +28,8 @@ NS_PER_STEP, INSTRUCTIONS_PER_STEP = 250, 64
 """RE2's work is charged by its CPU time. It cannot be interrupted, so a search must also fit at its worst, in which
 each instruction sees each character."""
 
-PATTERN_BYTES_MAX = 1024 * 1024
-"""The memory of one compiled regular expression."""
+PATTERN_BYTES_MAX = 128 * 1024
+"""The memory of one compiled regular expression. The time to compile one can grow with the square of its size."""
 
 _STRING = r'"(?:[^"\\]|\\.)*+"|`[^`]*+`'
 _PART = re.compile(rf"\.?([\w/]++)|\[\s*+({_STRING})\s*+\]", re.ASCII)

@@ -13,7 +13,7 @@ from mpreg_core import InvalidInputError
 
 ENTRY = {
     "Node": {"Node": "n1", "Meta": {"rack-id": "r2"}},
-    "Service": {"ID": "a" * 5000 + "!", "Port": 80, "Tags": ["v1.2", "a b"], "Meta": {"env": "prod"}},
+    "Service": {"ID": "a" * 10_000 + "!", "Port": 80, "Tags": ["v1.2", "a b"], "Meta": {"env": "prod"}},
     "Checks": [{"Status": "passing", "ServiceTags": []}, {"Status": "warning", "ServiceTags": ["x"]}],
 }
 TRUE = [
@@ -60,7 +60,8 @@ REFUSED = [
     ("Node.Node matches `((a{999}){999}){999}`", 19, "invalid repetition size"),
     ("Node.Node matches `(((){999}){999}){999}`", 19, "invalid repetition size"),
     (r"Node.Node matches `\pL{999}`", 19, "pattern too large"),
-    ("Service.ID matches `(a?){999}.{999}.{999}b`", 20, "simpler filter"),
+    (f"Node.Node matches `{'a{0,1000}' * 8}`", 19, "pattern too large"),
+    ("Service.ID matches `(a?){999}.{700}b`", 20, "simpler filter"),
 ]
 
 
