@@ -119,6 +119,19 @@ def test_a_revocation_says_if_the_earlier_ones_are_missing(cli, folder):
 
 
 @pytest.mark.slow
+def test_a_revocation_drops_none_of_another_authority(cli, folder):
+    other, file = folder / "other", folder / "revoked.pem"
+    assert cli("tls", "ca", "create", "--federation", "planet", "--dir", str(other)).exit_code == 0
+    for place in (folder, other):
+        created(cli, place, "--node", "a")
+    assert cli("tls", "cert", "revoke", "--node", "a", "--dir", str(other)).exit_code == 0
+    file.write_bytes(both := file.read_bytes() + (other / "revoked.pem").read_bytes())
+    result = cli("tls", "cert", "revoke", "--node", "a", "--dir", str(folder))
+    assert (result.exit_code, file.read_bytes()) == (1, both)
+    assert "revocations of another CA" in " ".join(result.stderr.split())
+
+
+@pytest.mark.slow
 def test_revocations_at_the_same_time_all_count(cli, folder):
     authority, now = load_authority(folder / "ca.pem", folder / "ca.key"), datetime.now(UTC)
     names = [created(cli, folder, "--node", f"n{number}")[0].stem for number in range(16)]

@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from mpreg_cli.operate.security.authority import read_pem
 from mpreg_cli.operate.security.ca_defaults import ISSUER
+from mpreg_client.connection.revocation import load_pem_lists
 from mpreg_core import ConfigError, node_uri
 from mpreg_core.durable_files import appending, replacing
 from mpreg_core.text_files import PEM_BYTES_MAX, read_text_file
@@ -29,8 +30,7 @@ def note(directory: Path, certificate: x509.Certificate) -> None:
 
 def check_good(directory: Path, cert_file: Path) -> None:
     """Raise `ConfigError` if a certificate is revoked: its key may be in the wrong hands. Raises `OSError`, too."""
-    crl_file = directory / REVOKED
-    revoked = {entry.serial_number for entry in _read(crl_file)} if crl_file.exists() else set[int]()
+    revoked = {entry.serial_number for crl in _read(directory / REVOKED) for entry in crl}
     certificates = x509.load_pem_x509_certificates(read_pem(cert_file)) if revoked else []
     if any({it.serial_number, lineage_of(it).serial} & revoked for it in certificates):
         files = f"{cert_file} and {cert_file.with_suffix('.key')}"
@@ -55,7 +55,11 @@ def revoke(authority: Authority, directory: Path, owner: str, now: datetime) -> 
     with noted.open("rb") as lock:  # two commands at once would each write the list without the other's entries
         with suppress(OSError):  # the file system has no locks
             fcntl.flock(lock, fcntl.LOCK_EX)
-        entries = {entry.serial_number: entry for entry in _read(crl_file)} if crl_file.exists() else {}
+        lists = _read(crl_file)
+        if any(len(crl) and not crl.is_signature_valid(authority.key.public_key()) for crl in lists):
+            remedy = "keep only this CA's list here, and give the nodes another file with both"
+            raise ConfigError(f"it has revocations of another CA, which would be lost; {remedy}", where=str(crl_file))
+        entries = {entry.serial_number: entry for crl in lists for entry in crl}
         for serial in sorted(listed - set(entries)):
             entries[serial] = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(now).build()
         try:
@@ -75,11 +79,14 @@ def _text(file: Path) -> str:
         raise ConfigError(f"cannot be read: {error.strerror}", where=str(file)) from None
 
 
-def _read(crl_file: Path) -> x509.CertificateRevocationList:
-    try:
-        return x509.load_pem_x509_crl(_text(crl_file).encode())
-    except ValueError:
-        raise ConfigError("expected a certificate revocation list", where=str(crl_file)) from None
+def _read(crl_file: Path) -> list[x509.CertificateRevocationList]:
+    """Return the lists in a file, if it exists. While an authority is replaced, it may have those of both."""
+    if not crl_file.exists():
+        return []
+    with suppress(ValueError):
+        if lists := load_pem_lists(_text(crl_file)):
+            return lists
+    raise ConfigError("expected a certificate revocation list", where=str(crl_file))
 
 
 def write_revoked(authority: Authority, directory: Path, entries: list[x509.RevokedCertificate], now: datetime) -> None:
