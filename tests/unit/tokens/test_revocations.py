@@ -100,6 +100,8 @@ UNREADABLE = {
     "bash has appended to UTF-16": "sub bob\r\n".encode("utf-16") + b"sub eve\n",
     "cmd has appended what is valid UTF-16": "sub bob".encode("utf-16") + b"\r\nsub eve \r\n",
     "two lines in one": b"sub annsub bob\n",
+    "two lines with colons in one": b"sub: annsub: bob\n",
+    "two lines with quotes in one": b'sub "ann"sub "bob"\n',
     "two entries in one line": b"sub bob jti 3f2a\n",
     "cut within a letter": "sub Jö".encode()[:-1],
     "overwritten by a crash": bytes(8),

@@ -31,8 +31,10 @@ _DOUBTFUL = re.compile(
 )
 """A name without quotes that is allowed, but most likely not what its author meant."""
 
-_TWO_LINES = re.compile(r"\S(?:jti|sub)\s|\s(?:jti|sub)[\s:=]")
+_TWO_LINES = re.compile(r"\S(?:jti|sub)(?:\s|[:=]\s)|\s(?:jti|sub)[\s:=]")
 """What `echo >>` makes of a file without a last line break. Such a name needs quotes."""
+
+_TWO_QUOTED_LINES = re.compile(r"""["'\u201d\u2019](?:jti|sub)[\s:=]""")
 
 _LOST_LETTER = "\N{REPLACEMENT CHARACTER}"
 """An editor writes it if it has opened the file in the wrong encoding."""
@@ -92,7 +94,8 @@ def read_revocations(file: str | None) -> Revocations:
                 doubtful.append(number)
     errors: list[ConfigError] = []
     if wrong:
-        message = f"expected `jti ID` or `sub NAME` in line {_listed(wrong)} of {file}; write one a line, in UTF-8"
+        remedy = "write one a line, in UTF-8, and a name that contains `sub` or `jti` in quotes"
+        message = f"expected `jti ID` or `sub NAME` in line {_listed(wrong)} of {file}; {remedy}"
         errors.append(ConfigError(message, where=REVOKED_FILE))
     if doubtful:
         message = (
@@ -119,6 +122,8 @@ def _entries(line: str) -> tuple[set[tuple[str, str]], bool]:
     kind, rest = entry["kind"].lower(), entry["rest"]
     if quoted := _QUOTED.fullmatch(rest):
         names = [quoted["name"]]
+        if _TWO_QUOTED_LINES.search(names[0]):
+            return set(), False
     else:
         names = [*(rest[: comment.start()] for comment in _COMMENT.finditer(rest)), rest]
         names.append(names[0].rstrip(",;"))
