@@ -146,7 +146,7 @@ class ShellForms:
 
 def literal_path_exists(literal: str, meant: str | None) -> str:
     """Return the error about a path that exists under its literal name. `meant` is None if a variable is unset."""
-    target = "a path without $, and write that here" if meant is None else repr(meant)
+    target = "a path without $, and write that here" if meant is None else f"{meant!r} itself, as `mv -T` does"
     found = f"{os.path.abspath(literal)!r} exists under that very name, and may hold this node's data"
     return f"{found}, but the key does not mean it; move it to {target}, or rename it if you do not need it"
 
