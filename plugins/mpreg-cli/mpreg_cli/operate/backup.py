@@ -11,8 +11,8 @@ from mpreg_cli.common.http import Answer, NodeHttp, reaching
 from mpreg_cli.common.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.common.output import Asked, write
 from mpreg_cli.common.render import facts
-from mpreg_cli.operate.copyfile import save
-from mpreg_cli.program.exits import say
+from mpreg_cli.operate.copyfile import save, why_incomplete
+from mpreg_cli.program.exits import fail, say
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.progress_bar import waiting
 
@@ -36,6 +36,8 @@ def command(
 ) -> None:
     """Back up the keys, consensus state and jobs of a pool to a file, while the node runs.
 
+    Exit code 1: the backup may be incomplete. It is then written only if FILE does not exist.
+
     Example: mpreg backup global.backup
     """
     with reaching(api, token) as node:
@@ -44,10 +46,9 @@ def command(
             copy = save(Path(file), _lines(node, pool))
     if file == "-":
         say("mpreg: the backup is in a file named `-`, and not on the standard output")
-    if not copy.complete:
-        why = f"this node is catching up, {pool} has no quorum, or a member did not respond"
-        say(f"mpreg: {why}, so the backup may lack commits and keys")
     write(copy._asdict(), draw, Asked(api, token, output))
+    if not copy.complete:
+        fail(f"{file} is incomplete: {why_incomplete(copy)}")
 
 
 def highest(node: NodeHttp) -> str:

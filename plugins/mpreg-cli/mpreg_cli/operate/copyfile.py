@@ -36,8 +36,24 @@ class Copy(NamedTuple):
 
 
 def save(file: Path, lines: Iterable[str]) -> Copy:
-    """Write a node's backup stream to the file atomically. Exit the program on failure."""
-    return write_atomically(file, lines, "backup", check)
+    """Write a node's backup stream to the file atomically. Exit the program on failure.
+
+    An incomplete backup never replaces a file.
+    """
+
+    def check_replacement(part: Path) -> Copy:
+        copy = check(part)
+        if not copy.complete and file.exists():
+            fail(f"{file} is unchanged: {why_incomplete(copy)}; to save it all the same, name a new file")
+        return copy
+
+    return write_atomically(file, lines, "backup", check_replacement)
+
+
+def why_incomplete(copy: Copy) -> str:
+    """Describe an incomplete backup."""
+    cause = f"{copy.node} is catching up, {copy.pool} has no quorum, or a member did not respond"
+    return f"the backup may lack commits and keys, because {cause}"
 
 
 def check(file: Path) -> Copy:

@@ -6,7 +6,7 @@ import subprocess
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Annotated, NoReturn
+from typing import Annotated, Literal, NoReturn
 
 import typer
 from msgspec import Meta, Struct
@@ -33,13 +33,13 @@ class Update(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     - `nodes`: the id and the API of each node, in the order in which they are updated.
     - `command`: updates and restarts one node. A shell runs it. `NODE` is the id of the node, and `MPREG_API` its API.
     - `timeout`: how long to wait until a node is empty, and until it is healthy again.
-    - `waits_for_catch_up`: also wait until a node has fetched all keys of its pools.
+    - `waits_for_catch_up`: the update always waits until a node has fetched all keys of its pools.
     """
 
     nodes: dict[str, str]
     command: str
     timeout: Annotated[float, Meta(gt=0, le=86_400)] = 300.0
-    waits_for_catch_up: bool = False
+    waits_for_catch_up: Literal[True] = True
 
 
 class ProblemError(Exception):
@@ -56,7 +56,7 @@ def command(
     ],
     token: TokenOption = "",
 ) -> None:
-    """Update nodes one at a time: drain one, run the command of FILE, wait until the node is healthy.
+    """Update nodes one at a time: drain one, run the command of FILE, wait until the node has caught up.
 
     It continues only if the node's pools would survive the loss of one more node. It stops at the first problem. Run
     the same command again to resume. If a drain times out, the update goes on, and ends with exit code 1.
@@ -167,9 +167,6 @@ class NodeUpdate:
         after = self._wait_healthy(before.pools if before else {}, before, must_be_well=True)
         if after.failing:
             self._tell(f"the update goes on, although {after.illness(None)}")
-        if after.is_catching_up:
-            risk = "If all hubs return with empty disks, eventual keys can be lost: set `waits_for_catch_up: true`"
-            self._tell(f"{CATCHING_UP}, and the update goes on. {risk}")
         self._progress.note(self._name, "done")
         versions = after.version if before is None else f"{before.version} -> {after.version}"
         print(f"{self._name}  updated in {duration(time.monotonic() - began)}  {versions}", flush=True)
@@ -193,7 +190,7 @@ class NodeUpdate:
                 now = look(self._node)
                 is_old = old is not None and now.started_min < old.started_max + JITTER_S
                 ill = now.illness(old) if must_be_well else ""
-                if now.is_catching_up and self._update.waits_for_catch_up:
+                if now.is_catching_up:
                     ill = ill or CATCHING_UP
                 why = "the command has not restarted it" if is_old else ill or weak(now.pools, usual)
                 if not why:

@@ -159,8 +159,8 @@ def test_an_incomplete_drain_is_reported(cli, nodes, monkeypatch, left, code, sa
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("key", "code", "order"), [("", 0, "abc"), ("waits_for_catch_up: true", 1, "a")])
-def test_a_node_that_still_fetches_keys_is_reported_or_awaited(cli, nodes, key, code, order):
+@pytest.mark.parametrize("key", ["", "waits_for_catch_up: true"])
+def test_a_node_that_still_fetches_keys_is_awaited(cli, nodes, key):
     answer, file = nodes.answer, Path(nodes.file())
     pools = [{"id": "global", "catch_up": {"done": 56, "total": 100, "unit": "keys"}}]
 
@@ -170,7 +170,7 @@ def test_a_node_that_still_fetches_keys_is_reported_or_awaited(cli, nodes, key, 
     nodes.answer = is_behind_after_its_restart
     file.write_text(file.read_text() + key)
     done = cli("rolling-update", str(file))
-    assert (done.exit_code, nodes.order()) == (code, [*order])
+    assert (done.exit_code, nodes.order()) == (1, ["a"])
     assert "it is still catching up" in done.stderr
 
 
