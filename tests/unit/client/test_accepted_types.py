@@ -29,8 +29,6 @@ from mpreg_client.values.typed import check_job, check_type
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.service_errors import details_for, service_error
 
-pytestmark = pytest.mark.filterwarnings("error::mpreg_client.ChangedValueWarning")
-
 T = TypeVar("T")
 Cat = p.create_model("Cat", kind=(Literal["cat"], ...))
 Dog = p.create_model("Dog", kind=(Literal["dog"], ...))

@@ -25,7 +25,7 @@ from mpreg_client.wire.payload import decode_payload, encode_payload
 
 pytestmark = [
     pytest.mark.anyio,
-    pytest.mark.filterwarnings("ignore:Pydantic serializer warnings", "error::mpreg_client.ChangedValueWarning"),
+    pytest.mark.filterwarnings("ignore:Pydantic serializer warnings"),
 ]
 
 

@@ -14,6 +14,7 @@ from real_nodes import port_of
 from mpreg_client import Client, InvalidInputError, Request
 from mpreg_client.interfaces.arguments import ArgumentReader
 from mpreg_client.interfaces.methods import Method
+from mpreg_client.interfaces.server import handlers_of
 from mpreg_client.values.marks import keep_marks
 from mpreg_client.wire.payload import decode_payload, encode_payload, to_content, with_form
 
@@ -39,10 +40,10 @@ def sent(caller, arguments):
     return with_form(encode_payload(payload), form)
 
 
-def received(server, text, *, is_strict=False):
+def received(server, text):
     request = Request("1", "s", decode_payload(text), "a", ("a",))
     keep_marks(request, text)
-    return ArgumentReader(server, is_strict=is_strict).read(request)
+    return ArgumentReader(server).read(request)
 
 
 VALUES = {
@@ -71,9 +72,9 @@ def test_a_server_gets_what_was_sent_and_its_own_defaults_or_refuses_what_it_lac
         given = {it: rng.choice(VALUES[kinds[it]][1:]) for it in caller.signature.parameters if rng.random() < 0.6}
         known, case = server.signature.parameters, f"{caller.signature} sends {given} to {server.signature}"
         if not known and [it.annotation for it in caller.signature.parameters.values()] == [bytes]:
-            continue  # bytes have no form, so a strict server takes them for chosen
+            continue  # bytes have no form, so a server takes them for chosen
         try:
-            got = received(server, sent(caller, given), is_strict=True)
+            got = received(server, sent(caller, given))
         except InvalidInputError:
             assert given.keys() - known.keys(), case
         else:
@@ -114,9 +115,9 @@ def test_other_changes_of_the_parameters(caller, given, server, gets):
         (None, "a: int = 1, b: int = 2", {"a": 1, "b": 2}),
         ("tea", "item: str, count: int = 1", {"item": "tea", "count": 1}),
         ({"item": "tea", "count": 2}, "order: Order, count: int = 5", {"order": Order("tea", 2), "count": 5}),
-        ({"a": 1}, "where: dict | None = None, *, limit: int = 9", {"where": {"a": 1}, "limit": 9}),
+        ({"a": 1}, "where: dict | None = None, *, limit: int = 9", None),
         ({"where": {"a": 1}}, "where: dict", {"where": {"where": {"a": 1}}}),
-        ({"a": 1, "c": 3}, "a: int, b: int = 2", {"a": 1, "b": 2}),
+        ({"a": 1, "c": 3}, "a: int, b: int = 2", None),
         ({"wehre": {}, "limit": 1}, "where: dict, limit: int = 9", None),
         ({"ordre": {}}, "order: Order, limit: int = 9", None),
         ({"order": {"item": "tea", "count": 1}, "count": 2}, "order: Order", None),
@@ -134,16 +135,9 @@ def test_plain_json_as_from_http_or_another_language(payload, server, gets):
         assert received(method(server), text) == gets
 
 
-def test_a_strict_server_takes_no_misspelt_argument_for_a_dict():
+def test_a_server_takes_no_misspelt_argument_for_a_dict():
     with pytest.raises(InvalidInputError, match="the argument 'limt'"):
-        received(method("where: dict | None = None, limit: int = 9"), b'{"limt": 5}', is_strict=True)
-
-
-def test_a_server_that_is_not_strict_logs_the_argument_that_it_ignores(caplog):
-    caller, server = method("*, a: int, b: int = 0"), method("*, a: int")
-    assert (received(server, sent(caller, {"a": 1})), caplog.text) == ({"a": 1}, "")
-    assert received(server, sent(caller, {"a": 1, "b": 2})) == {"a": 1}
-    assert "the argument 'b'" in caplog.text
+        received(method("where: dict | None = None, limit: int = 9"), b'{"limt": 5}')
 
 
 def test_the_form_is_whitespace_that_no_application_gets():
@@ -204,3 +198,12 @@ async def test_a_refused_call_does_not_wait_and_goes_to_a_server_that_understand
             await stub.save({}, sync=True)
         await client.serve_all(New, New(), name="files")
         assert [await stub.save({}, sync=True) for _ in range(20)] == [{}] * 20
+
+
+def test_strict_has_only_its_safe_value():
+    class Files:
+        async def purge(self, folder: str) -> None: ...
+
+    assert handlers_of(Files, Files(), "files", is_blocking=False, strict=True)
+    with pytest.raises(InvalidInputError, match="remove the option"):
+        handlers_of(Files, Files(), "files", is_blocking=False, strict=False)

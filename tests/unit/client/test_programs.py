@@ -6,7 +6,6 @@ import os
 import re
 import runpy
 import signal
-import warnings
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,7 +14,7 @@ import anyio
 import pytest
 from real_nodes import port_of, until
 
-from mpreg_client import ChangedValueWarning, Client, ForbiddenError, Operation, Request, Response
+from mpreg_client import Client, ForbiddenError, Operation, Request, Response
 
 ROOT = Path(__file__).parents[3]
 PROGRAMS = {path.name: path for path in (ROOT / "tests/programs").glob("*.py")}
@@ -214,9 +213,6 @@ async def test_the_excerpts_about_requests_work_as_printed(excerpt, capsys, capl
         assert await excerpt.client.discover("billing.total")
 
     await excerpt("drain_timeout", total=refund, until_stopped=until_stopped)
-    with warnings.catch_warnings():
-        await excerpt("simplefilter", warnings=warnings, ChangedValueWarning=ChangedValueWarning)
-        assert warnings.filters[0][:3] == ("error", None, ChangedValueWarning)
 
 
 @pytest.mark.slow

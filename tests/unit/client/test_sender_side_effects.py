@@ -17,8 +17,6 @@ from mpreg_client.wire.payload import carry, encode_payload
 from mpreg_client.wire.service_errors import details_for
 from mpreg_client.wire.services import to_json
 
-pytestmark = pytest.mark.filterwarnings("error::mpreg_client.ChangedValueWarning")
-
 ran = []
 
 

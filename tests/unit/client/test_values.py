@@ -105,18 +105,12 @@ def test_only_a_typed_receiver_learns_which_fields_are_set():
     assert to_content(encode_payload(Patch()))[1] == Patch().model_dump_json().encode()
 
 
-def test_a_value_that_would_change_is_sent_with_a_warning():
+def test_a_value_that_would_change_is_refused_whatever_the_filters_say():
     sent, says = Box({"at": date(2027, 1, 1)}), r"Box\.inside\[...\] is of type date, and would arrive as str"
-    with warnings.catch_warnings(action="error"):
-        assert carried(sent, Box) == Box({"at": "2027-01-01"})
-    with warnings.catch_warnings(action="error", category=ChangedValueWarning):
-        warnings.simplefilter("error")
-        with pytest.raises(InvalidInputError, match=says):
-            encode_payload(sent)
-    with pytest.warns(ChangedValueWarning, match=says):
-        assert carried(sent, Box) == Box({"at": "2027-01-01"})
-    with pytest.warns(ChangedValueWarning, match="Patch is refused by its own class"):
-        assert to_json(Patch(), from_program=True) == {"name": None, "email": None}
+    with warnings.catch_warnings(action="ignore"), pytest.raises(ChangedValueWarning, match=says):
+        encode_payload(sent)
+    with pytest.raises(ChangedValueWarning, match="Patch is refused by its own class"):
+        to_json(Patch(), from_program=True)
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ A payload has two readings: it is the value of one parameter, or an object with 
 which in its `CallForm`. For any other caller the method's own reading applies, unless the payload fits only the other.
 """
 
-import logging
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 from functools import partial
@@ -20,8 +19,6 @@ from mpreg_client.values.typed import RefusedPayloadError
 from mpreg_client.wire.call_form import CallForm, checksum, split_form
 from mpreg_core.api.messages import Request
 
-logger = logging.getLogger("mpreg.handlers")
-
 
 class _Call(NamedTuple):
     payload: Any
@@ -33,12 +30,10 @@ type _Reading = Callable[[_Call], dict[str, Any]]
 
 
 class ArgumentReader:
-    """Reads the calls of one method. If it `is_strict`, it refuses an argument that the method lacks."""
+    """Reads the calls of one method. It refuses an argument that the method lacks, unless that has its default."""
 
-    def __init__(self, method: Method, *, is_strict: bool) -> None:
+    def __init__(self, method: Method) -> None:
         self._method, self._parameters = method, method.signature.parameters
-        self._is_strict = is_strict or method.is_bare  # the other methods have always ignored such an argument
-        self._has_warned = False
         self._values = {checksum(name): partial(self._as_value, it) for name, it in self._parameters.items()}
         first = next((it for it in self._parameters.values() if it.kind is not it.KEYWORD_ONLY), None)
         self._as_first = [] if first is None else [partial(self._as_value, first)]
@@ -101,7 +96,7 @@ class ArgumentReader:
             return [self._as_object]
         if named or not (isinstance(payload, dict) and payload):
             return [self._as_object, *self._as_first]
-        if (self._first_keys or self._is_strict) and self._first_keys.isdisjoint(payload):
+        if self._first_keys.isdisjoint(payload):
             return [self._as_object]
         return [*self._as_first, self._as_object]  # the second would drop all that was sent
 
@@ -136,11 +131,6 @@ class ArgumentReader:
         return arguments
 
     def _on_unknown(self, argument: str, index: int, form: CallForm | None) -> None:
-        if form is not None and not form.is_chosen(index):
-            return
-        fault = f"a caller passes {argument}, which this server's {self._method.where} lacks; update the server"
-        if self._is_strict:
-            raise ValueError(fault)
-        if form is not None and not self._has_warned:
-            self._has_warned = True
-            logger.warning("%s, or refuse such calls with `strict=True`", fault, extra={"event": "ConfigDoubted"})
+        if form is None or form.is_chosen(index):
+            where = self._method.where
+            raise ValueError(f"a caller passes {argument}, which this server's {where} lacks; update the server")

@@ -26,7 +26,7 @@ from mpreg_client.values.typed import check_type
 from mpreg_client.wire.arguments import check_texts
 from mpreg_client.wire.call_form import CallForm, bits, checksum
 from mpreg_core.api.messages import Request, Response
-from mpreg_core.errors import InvalidInputError
+from mpreg_core.errors import ChangedValueWarning, InvalidInputError
 from mpreg_core.signatures import NOT_DEFINED
 
 _STREAMS = (abc.AsyncIterator, abc.AsyncIterable, abc.AsyncGenerator, abc.Iterator, abc.Generator)
@@ -118,7 +118,7 @@ class Method:
     def checked(self, value: Any, kind: Any, name: str) -> Any:
         """Return a value. Raises `InvalidInputError` if the other side would read it as another."""
         if change := change_as(value, kind, name):
-            raise InvalidInputError(change, where=self.where)
+            raise ChangedValueWarning(change, where=self.where)
         return value
 
 

@@ -37,16 +37,17 @@ def current_request() -> Request:
 
 
 def handlers_of(
-    interface: Any, implementation: object, name: str, *, is_blocking: bool, is_strict: bool = False
+    interface: Any, implementation: object, name: str, *, is_blocking: bool, strict: bool = True
 ) -> dict[str, Any]:
     """Return a handler for each service of an interface. Raises `InvalidInputError`."""
+    if strict is not True:
+        message = "expected True: a server refuses each argument that its method lacks; remove the option"
+        raise InvalidInputError(message, where="strict")
     services, methods = services_of(interface, name), methods_of(interface)
     if isinstance(implementation, type):
         raise InvalidInputError(f"expected an object, got the class {implementation.__name__}; make an instance of it")
     return {
-        services[each]: _handler(
-            method, _implemented(each, method, implementation, is_blocking), is_blocking, is_strict
-        )
+        services[each]: _handler(method, _implemented(each, method, implementation, is_blocking), is_blocking)
         for each, method in methods.items()
     }
 
@@ -82,8 +83,8 @@ def _is_placeholder(function: Any, name: str, cls: type) -> bool:
     return is_constant and not code.co_names and not any("FAST" in it.opname for it in dis.get_instructions(code))
 
 
-def _handler(method: Method, function: Callable[..., Any], is_blocking: bool, is_strict: bool) -> Callable[..., Any]:
-    reader = ArgumentReader(method, is_strict=is_strict)
+def _handler(method: Method, function: Callable[..., Any], is_blocking: bool) -> Callable[..., Any]:
+    reader = ArgumentReader(method)
 
     def begin(request: Request) -> Any:
         handled_request.set(request)

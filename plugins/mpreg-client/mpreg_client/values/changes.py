@@ -7,10 +7,9 @@ costs a few passes in C for each field that can change.
 Only a certain change is reported. Whatever a validator, a serializer, a constructor or an `__eq__` of the program may
 restore counts as intended. So does a value that takes its declared type, as a tuple does in a `list[int]`.
 
-A report names no value, key or index: those may be secret, and Python keeps each distinct text of a warning.
+A report names no value, key or index: those may be secret.
 """
 
-import warnings
 from collections import UserList, UserString
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -101,21 +100,10 @@ class _Reader(NamedTuple):
     """A pydantic dataclass is around it, which leaves an ambiguous union to pydantic."""
 
 
-def warn_of_change(objects: list[Any], *, keeps_marks: bool = True) -> None:
-    """Warn if one of some objects would change. It is no error, because programs may rely on that."""
+def check_unchanged(objects: list[Any], *, keeps_marks: bool = True) -> None:
+    """Raise `ChangedValueWarning` if one of some objects would arrive as another value."""
     if change := _report(_OUTERMOST[keeps_marks], objects):
-        warn(change)
-
-
-def warn(change: str) -> None:
-    """Issue a `ChangedValueWarning`. Only a filter that names it, or its message, makes it an error."""
-    try:
-        warnings.warn(ChangedValueWarning(change), stacklevel=1)
-    except ChangedValueWarning:
-        filters = getattr(warnings, "_get_filters", lambda: warnings.filters)()  # they may differ by context
-        for action, message, category, *_ in filters:
-            if action == "error" and (message.match(change) if message else category is ChangedValueWarning):
-                raise
+        raise ChangedValueWarning(change)
 
 
 def change_as(value: Any, kind: Any, name: str) -> str:
@@ -172,7 +160,7 @@ _OUTERMOST = {has_marks: _Place(_UNDECLARED, _Reader(False, has_marks)) for has_
 
 
 def may_change(record: object) -> bool:
-    """False if `warn_of_change` would find nothing in a record. It is fast for a flat dict in an untyped field."""
+    """False if `check_unchanged` would find nothing in a record. It is fast for a flat dict in an untyped field."""
     if (names := _untyped_fields(type(record))) is None:
         return True
     for name in names:

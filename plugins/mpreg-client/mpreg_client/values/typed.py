@@ -6,14 +6,14 @@ from typing import Any
 from msgspec.structs import replace
 
 from mpreg_client.values.annotations import by_type, class_of, fields_of, name_of, reachable
-from mpreg_client.values.changes import change_as, warn
+from mpreg_client.values.changes import change_as
 from mpreg_client.values.decoding import check_readable, read, without_code
 from mpreg_client.values.encoding import check_plain
 from mpreg_client.values.hooks import hooks_of
 from mpreg_client.values.marks import marks_of
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import ANYTHING, StateEntry
-from mpreg_core.errors import InvalidInputError, ReplyTypeError
+from mpreg_core.errors import ChangedValueWarning, InvalidInputError, ReplyTypeError
 
 
 class RefusedPayloadError(InvalidInputError):
@@ -54,8 +54,8 @@ def check_job(job: object, data: Any, kind: Any, where: str, encoded: bytes) -> 
         typed_value(data, kind, where, encoded)
     elif not isinstance(data, bytes):
         typed_value(data, kind, where, encoded, read_as=without_code(kind))
-    if isinstance(job, dict) and (change := change_as(job, kind, "a job")):  # it has no class of its own
-        warn(change)
+    if change := change_as(job, kind, "a job"):
+        raise ChangedValueWarning(change, where=where)
 
 
 @by_type
