@@ -121,6 +121,7 @@ from mpreg_core.contracts.events import CoreFailed as CoreFailed
 from mpreg_core.contracts.events import Decided as Decided
 from mpreg_core.contracts.events import DecisionSkipped as DecisionSkipped
 from mpreg_core.contracts.events import Delivered as Delivered
+from mpreg_core.contracts.events import EngineDiscarded as EngineDiscarded
 from mpreg_core.contracts.events import Event as Event
 from mpreg_core.contracts.events import FrameDropped as FrameDropped
 from mpreg_core.contracts.events import JoinRefused as JoinRefused
@@ -148,6 +149,7 @@ from mpreg_core.contracts.events import SpreadMeasured as SpreadMeasured
 from mpreg_core.contracts.events import StateChanged as StateChanged
 from mpreg_core.contracts.events import StorageFailed as StorageFailed
 from mpreg_core.contracts.events import StrategyFailed as StrategyFailed
+from mpreg_core.contracts.events import SubscriberStalled as SubscriberStalled
 from mpreg_core.contracts.events import SuccessionChanged as SuccessionChanged
 from mpreg_core.contracts.events import Verdict as Verdict
 from mpreg_core.contracts.failure_detector import Evidence as Evidence

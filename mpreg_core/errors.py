@@ -323,13 +323,20 @@ class InvalidInputError(MpregError):
 
 
 class ChangedValueWarning(InvalidInputError, UserWarning):
-    """A value's own class would read its JSON as another value. The message names the field.
+    """A value would arrive as another value, so nothing was sent. The message names the field.
 
-    It is a warning, because a program may intend that. If a filter makes it an error by its name, nothing was sent.
+    It is always raised as an error. No filter of warnings changes that.
 
     Example::
 
-        warnings.simplefilter("error", ChangedValueWarning)
+        @dataclass
+        class Note:
+            text: Any
+
+        try:
+            await client.publish("notes", Note(b"would arrive as a string"))
+        except ChangedValueWarning as error:
+            assert "Note.text" in error.message
     """
 
 

@@ -257,8 +257,10 @@ CUSTODY_BYTES_MAX = 32 * MIB
 """Finding `limit_exceeded`, as for the number of messages."""
 UNCLAIMED_MESSAGES_MAX = 256  # that are held until somebody subscribes
 """Refused: `NoReceiversError`, without the wait."""
-CUSTODY_S_MAX = 600  # then one is given up
-"""Finding `limit_exceeded`."""
+DELAYED_MESSAGES_MAX = 1_024  # whose publishers wait for room
+"""Refused: `OverloadedError`, without the wait."""
+UNREAD_S_MAX = 60  # for which a subscriber with a full backlog may read nothing
+"""Finding `limit_exceeded`. The subscription ends with `OverloadedError`."""
 RECENT_MESSAGES_MAX = 4_096  # that a hub remembers for subscribers on their way to it
 """Finding `limit_exceeded`, if such a subscriber comes while some are missing."""
 RECENT_BYTES_MAX = 4 * MIB

@@ -2,7 +2,9 @@
 
 import gc
 from collections.abc import Generator
+from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -63,6 +65,27 @@ def own_temporary_root(tmp_path_factory: pytest.TempPathFactory) -> Generator[No
     """Keep a pytest that a test starts from deleting the directories of earlier runs, within that test's timeout."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTEST_DEBUG_TEMPROOT", str(tmp_path_factory.mktemp("nested")))
+        yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _state_directory_of_module() -> Generator[None]:
+    """Keep the hubs without a `node.data_dir` out of the user's home, and away from the data of other tests."""
+    with _new_state_directory():
+        yield
+
+
+@pytest.fixture(autouse=True)
+def _state_directory_of_test() -> Generator[None]:
+    with _new_state_directory():
+        yield
+
+
+@contextmanager
+def _new_state_directory() -> Generator[None]:
+    with TemporaryDirectory(ignore_cleanup_errors=True) as folder, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", folder)
+        patch.delenv("STATE_DIRECTORY", raising=False)  # the runner of CI may be a service of systemd
         yield
 
 

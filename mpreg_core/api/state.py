@@ -113,8 +113,9 @@ def ended(decision: Decision) -> Decision:
 class KeysApi(Protocol):
     """The replicated key-value store: `client.state` and `node.state`.
 
-    Reads and writes are eventually consistent by default: they are local to the node, and gossip replicates them.
-    Linearizable ones go through the consensus engine. After a failover, a client retries reads, but not writes.
+    A key is linearizable unless its first write says otherwise, and a call without `consistency` follows its key. The
+    reads and writes of an eventual key are local to the node, and gossip replicates them. After a failover, a client
+    retries reads, but not writes.
 
     Example::
 
@@ -140,30 +141,32 @@ class KeysApi(Protocol):
         policy: PolicyName | None = None,
         if_version: str | None = None,
         if_absent: bool = False,
-        consistency: Consistency = "eventual",
+        consistency: Consistency | None = None,
         timeout: float = 5.0,
         ttl: float | None = None,
         ephemeral: bool = False,
     ) -> StateEntry:
         """Write a key.
 
-        A conditional write is linearizable: of several concurrent ones, one succeeds. From then on, the key has the
-        policy `consensus`.
+        Of several concurrent writes with a condition, one succeeds. An eventual key refuses a condition.
 
         :param key: up to 400 bytes.
         :param value: a JSON value, a dataclass, a msgspec Struct or a pydantic model.
         :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
             `federation.default_scope`.
         :param policy: how concurrent writes merge: `last_write_wins`, `first_write_wins`, `vector_clock`, `counter`,
-            `set`, `map`, `sequence`, `custom:<name>` or `consensus`.
+            `set`, `map`, `sequence`, `custom:<name>` or `consensus`. All but the last make an eventual key. A write
+            with `consensus` makes an eventual key linearizable.
         :param if_version: compare-and-swap: write only if the key has this `StateEntry.version`.
         :param if_absent: write only if the key does not exist.
-        :param consistency: `eventual`, or `linearizable` to commit the write with a quorum.
+        :param consistency: `linearizable` commits the write with a quorum, and `eventual` applies it locally. The
+            default is the key's kind. A new key is linearizable, unless it is `ephemeral` or a traffic policy.
         :param timeout: seconds to wait for the disk or the quorum.
         :param ttl: delete the key so many seconds after its last write: 1 second to 30 days.
         :param ephemeral: delete the key when the node fails, leaves or restarts. For a client, that node is its hub.
         :returns: the new `StateEntry`.
-        :raises ConflictError: the key has another version than `if_version`, or another policy.
+        :raises ConflictError: the key has another version than `if_version`, or another kind or policy.
+        :raises InvalidInputError: the write has `if_version`, and the key is eventual.
         :raises ExistsError: with `if_absent`, the key exists.
         :raises NoQuorumError: no quorum responded in time. The write may still commit.
         :raises PayloadTooLargeError: the value is too large.
@@ -199,7 +202,7 @@ class KeysApi(Protocol):
         kind: TypeForm[T] = ANYTHING,
         *,
         scope: Scope = DEFAULT_SCOPE,
-        consistency: Consistency = "eventual",
+        consistency: Consistency | None = None,
         timeout: float = 5.0,
     ) -> StateEntry[T]:
         """Read a key.
@@ -210,7 +213,7 @@ class KeysApi(Protocol):
         :param scope: where the key is replicated: `pool`, `region` or `federation`. The default is
             `federation.default_scope`.
         :param consistency: `eventual` reads the node's replica. `linearizable` sees every write that committed before
-            the call.
+            the call. That is the default, unless the node knows that the key is eventual.
         :param timeout: seconds to wait for a quorum.
         :returns: the `StateEntry`, with its `value` and `version`.
         :raises NotFoundError: the key does not exist.
@@ -219,12 +222,12 @@ class KeysApi(Protocol):
 
         Example::
 
-            await client.state.put("ports", [80, 443], consistency="linearizable")
-            entry = await client.state.get("ports", list[int], consistency="linearizable")
+            await client.state.put("ports", [80, 443])
+            entry = await client.state.get("ports", list[int])
             assert entry.value == [80, 443]
         """
 
-    async def find(self, key: str, scope: Scope, consistency: Consistency, timeout: float) -> StateEntry:
+    async def find(self, key: str, scope: Scope, consistency: Consistency | None, timeout: float) -> StateEntry:
         """Read a key. `get` is built on this.
 
         :meta private:
@@ -236,7 +239,7 @@ class KeysApi(Protocol):
         *,
         scope: Scope = DEFAULT_SCOPE,
         if_version: str | None = None,
-        consistency: Consistency = "eventual",
+        consistency: Consistency | None = None,
     ) -> int:
         """Delete a key.
 
@@ -245,7 +248,8 @@ class KeysApi(Protocol):
             `federation.default_scope`.
         :param if_version: delete only if the key has this version. This is linearizable. Without it, a linearizable key
             with a lease can be deleted only through the node that holds the lease.
-        :param consistency: `eventual`, or `linearizable` to commit the deletion with a quorum.
+        :param consistency: `eventual`, or `linearizable` to commit the deletion with a quorum. The default is the
+            key's kind.
         :returns: the new revision of the store.
         :raises NotFoundError: the key does not exist.
         :raises ConflictError: the key has another version, or another node holds its lease.
@@ -367,6 +371,12 @@ class StateApi(KeysApi, Protocol):
 
             entries, revision = node.state.iterate("limits/")
             first = next(entries, None)
+        """
+
+    async def confirm(self, prefix: str, scope: Scope | None, consistency: Consistency | None) -> None:
+        """Wait until the local replica has all committed writes of some keys, unless `consistency` is `eventual`.
+
+        :meta private:
         """
 
     def changes(

@@ -112,6 +112,8 @@ class ConsensusEngine[MessageT: Struct](Machine[MessageT], Protocol):
     lost permanently: this member becomes the only voter, with the state that it has. All others must adopt its state,
     including lost voters that return.
 
+    If two engines of a pool were founded apart, one of them must emit `EngineDiscarded` and join the other.
+
     An engine may survive a journal that has lost records. Then it has `position() -> int` and
     `on_loss(now_ns, position) -> Effects`. Its `Persist.token` only grows, also across restarts, and `position()` is
     the token of the last of `ConsensusContext.records`, or 0. `on_loss` says that the journal had more. The engine must

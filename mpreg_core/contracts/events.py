@@ -104,6 +104,13 @@ class Compacted(Event, frozen=True):
     floor: int
 
 
+class EngineDiscarded(Event, frozen=True):
+    """The consensus engine has met one that was founded apart, and has given up its own decisions to join that.
+
+    It has reported all of them before. The core keeps their keys and jobs, unless the other engine has the same keys.
+    """
+
+
 class LeaderChanged(Event, frozen=True):
     """The consensus engine follows another leader from `term` on. None: it follows nobody."""
 
@@ -313,6 +320,7 @@ class Published(Event, frozen=True):
 
     `chosen` are the subscribers here that get the message for their queue groups. If not `plain`, the other subscribers
     have it already. `identity` is the verified publisher. `headers` are a JSON object, or empty.
+    If it is `at_least_once`, the node keeps it until its subscribers have read it.
     """
 
     id: str
@@ -323,6 +331,17 @@ class Published(Event, frozen=True):
     plain: bool = True
     identity: Principal | None = None
     headers: bytes = b""
+    at_least_once: bool = False
+
+
+class SubscriberStalled(Event, frozen=True):
+    """A subscriber of `topic` has read nothing for a minute with a full backlog, so its subscription ends.
+
+    `client` is the address of its client, or empty if it is in this process.
+    """
+
+    topic: str
+    client: str
 
 
 class SpreadMeasured(Event, frozen=True):

@@ -1,7 +1,7 @@
 """A member of a pool: the record that every node of the pool holds of it."""
 
 from math import asin, cos, radians, sin, sqrt
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
@@ -88,6 +88,10 @@ class Speaks(Struct, frozen=True, array_like=True):
     wire_max: int
 
 
+type Founding = Literal["", "waits", "ready"]
+"""A hub `waits` while another hub may found the same pool, and is `ready` once that is ruled out."""
+
+
 class Member(Struct, frozen=True, array_like=True, kw_only=True):
     """One member as one pool knows it.
 
@@ -114,6 +118,7 @@ class Member(Struct, frozen=True, array_like=True, kw_only=True):
     home: NodeId | None = None  # the hub in its configuration; it may be under another one now
     stands_by_for: NodeId | None = None  # if that hub fails, this one leads its pool; until then it leads none
     proof: bytes = b""  # shows that the member itself says that it drains or leaves (`kernel/record_trust.py`)
+    founding: Founding = ""  # set while the pool that this hub leads has never had voters
 
     def leads(self, tier: PoolTier) -> bool:
         """True if this member leads a pool of this tier. A hub that only stands by leads none."""

@@ -12,7 +12,7 @@ from mpreg_core.toolbox.compaction import (
     read_horizon,
 )
 from mpreg_core.toolbox.compression import compress, decompress
-from mpreg_core.toolbox.founder import FounderChoice
+from mpreg_core.toolbox.founder import FounderChoice, are_founded_apart
 from mpreg_core.toolbox.handover import Ending, begun_ms, committed, ending, next_number, proposal_of, read_ending
 from mpreg_core.toolbox.item_fetcher import ItemFetcher
 from mpreg_core.toolbox.item_offers import OFFER_ABOVE, OFFERED_MAX, Fetch, Fetched, ItemOffers, Offer
@@ -57,6 +57,7 @@ __all__ = [
     "SendWindow",
     "Timers",
     "Ways",
+    "are_founded_apart",
     "begun_at",
     "begun_ms",
     "committed",

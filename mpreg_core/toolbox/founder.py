@@ -16,6 +16,13 @@ UNREACHABLE_NS = 8 * NS_PER_S
 QUERYING_NS = 2 * NS_PER_S
 """A member without a further query in this time may have found a pool."""
 
+RECOVERIES_MAX = 16
+
+
+def are_founded_apart(one_ms: int, other_ms: int) -> bool:
+    """False if one of two engines with these founding times is the other after recoveries, each of which is 1 less."""
+    return abs(one_ms - other_ms) > RECOVERIES_MAX or one_ms == other_ms
+
 
 class FounderChoice:
     """The queries and responses that a member gets while it has no pool's state. Those in `reached` have responded."""

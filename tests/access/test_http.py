@@ -226,7 +226,7 @@ def test_each_event_has_a_rule():
     shown = {*event_access.ABOUT_NODES, *event_access.ABOUT_INSTANCES, *event_access.BY_NAME}
     for_viewers = {
         "Closed", "ClusterRefused", "Compacted", "CoreFailed", "DecisionSkipped", "FrameDropped", "JournalDamaged",
-        "SnapshotInstalled", "StorageFailed", "StrategyFailed",
+        "SnapshotInstalled", "StorageFailed", "StrategyFailed", "SubscriberStalled",
     }  # fmt: skip
     assert sorted(kinds) == sorted((*shown, *for_viewers, *(it.__name__ for it in MEASUREMENTS)))
 

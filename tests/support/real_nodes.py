@@ -81,8 +81,7 @@ def node(plugins, tmp_path, monkeypatch):
         network |= {"listen_host": "127.0.0.1", "listen_port": 0} | sections.pop("network", {})
         own = {"id": name, "hub_tier": tier, "region": region}
         federation = {}
-        if durable:
-            own["data_dir"] = str(tmp_path / "data")
+        own |= {"data_dir": str(tmp_path / "data")} if durable else {"storage": "memory"}
         if above is not None:
             own["parent_hub"] = above.id
             ports = {f"{plane}_port": endpoint.port for plane, endpoint in above.endpoints.items()}

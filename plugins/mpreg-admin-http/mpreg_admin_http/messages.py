@@ -285,19 +285,23 @@ class VotesAnswer(Struct, frozen=True):
 
 
 class StateQuery(Input, frozen=True):
-    """The scope of a key, and the consistency level."""
+    """The scope of a key, and the consistency. By default, that is the key's own, and linearizable for a new key."""
 
     scope: KeyScope = DEFAULT_SCOPE
-    consistency: Consistency = "eventual"
+    consistency: Consistency | None = None
 
 
 class StateListQuery(Input, frozen=True):
-    """Entries whose key begins with `prefix`, after the key `after`, at most `limit`. Large values shorten a page."""
+    """Entries whose key begins with `prefix`, after the key `after`, at most `limit`. Large values shorten a page.
+
+    A list needs a quorum, unless `consistency` is `eventual`.
+    """
 
     prefix: str = ""
     scope: Scope | None = None
     after: str = ""
     limit: Annotated[int, Meta(ge=1, le=10_000)] = 10_000
+    consistency: Consistency | None = None
 
 
 class DeleteQuery(StateQuery, frozen=True):
@@ -321,7 +325,7 @@ class WatchQuery(Input, frozen=True):
 class PutBody(Input, frozen=True):
     """A value. With `if_version` only over that version, with `if_absent` only if there is no key; else 409.
 
-    `if_absent` makes the write linearizable. The key expires `ttl` seconds after its last write. An `ephemeral` key is
+    An eventual key refuses `if_version`. The key expires `ttl` seconds after its last write. An `ephemeral` key is
     deleted when this node fails, leaves or restarts.
     """
 

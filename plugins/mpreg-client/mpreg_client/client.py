@@ -483,7 +483,8 @@ class Client(Federation):
         """Publish a message to the subscribers of a topic, and return when the hub has accepted it.
 
         Delivery is at most once by default. With `at_least_once`, each hop stores the message, on disk if it has one,
-        until the next hop has it. Such a message may arrive twice, and out of order.
+        until the next hop has it, and the last hop until its subscribers have read it. Such a message may arrive twice,
+        and out of order. A queue that is bound to the topic gets each message in this way.
 
         :param topic: words separated by dots, such as `orders.eu.created`.
         :param payload: as in `request`, up to 128 KiB.
@@ -494,6 +495,7 @@ class Client(Federation):
         :returns: the `Message`, with its `id` and, with `at_least_once`, the number of `receivers`.
         :raises NoReceiversError: with `at_least_once`, no subscriber appeared within two seconds, or within a shorter
             `timeout`.
+        :raises OverloadedError: a slow subscriber or a full queue has held the message back for all of `timeout`.
         :raises PayloadTooLargeError: the payload is too large.
 
         Example::
@@ -526,8 +528,10 @@ class Client(Federation):
     ) -> AsyncIterator[AsyncIterator[Message[T]]]:
         """Subscribe to a topic pattern while the context is open.
 
-        A consumer with 10,000 unread messages loses the oldest. Messages that are published while no hub is connected
-        are lost, unless they are at-least-once.
+        A consumer with 10,000 unread at-most-once messages loses some. At-least-once messages slow their publishers
+        down instead. If a consumer reads nothing for a minute while they wait, its iterator ends with
+        `OverloadedError`. Messages that are published while no hub is connected are lost, unless they are
+        at-least-once.
 
         A member of a queue group acknowledges an at-least-once message when it fetches the next one, or leaves the
         context without an exception. Otherwise, or after a minute, the message is redelivered to another member. If

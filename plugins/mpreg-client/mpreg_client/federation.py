@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import cached_property, partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Concatenate, Unpack, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, Unpack, overload
 
 import anyio
 
@@ -217,7 +217,7 @@ class Federation(MessagesApi, ABC):
         name: str = "",
         concurrency: int | None = None,
         tags: Mapping[str, str] | None = None,
-        strict: bool = False,
+        strict: Literal[True] = True,
     ) -> list[str]:
         """Serve each public method of an interface as the service `NAME.METHOD`. If one fails, none stays served.
 
@@ -226,7 +226,8 @@ class Federation(MessagesApi, ABC):
         :param name: the first part of the services' names. The default is the interface's name in snake case.
         :param concurrency: as in `serve`, for each method. A `SharedLimit` is for all of them together.
         :param tags: as in `serve`.
-        :param strict: refuse a call with an argument that its method lacks, unless that has the caller's default.
+        :param strict: always true: a call with an argument that its method lacks is refused, unless that argument has
+            the caller's default.
         :returns: the names of the services.
         :raises InvalidInputError: the object does not implement the interface, or a type cannot be validated.
 
@@ -241,7 +242,7 @@ class Federation(MessagesApi, ABC):
         """
         from mpreg_client.interfaces.server import handlers_of  # most programs need none
 
-        handlers = handlers_of(interface, implementation, name, is_blocking=False, is_strict=strict)
+        handlers = handlers_of(interface, implementation, name, is_blocking=False, strict=strict)
         async with AsyncExitStack() as undo:
             for service, handler in handlers.items():
                 await self.serve(service, handler, concurrency=concurrency, tags=tags)
@@ -763,6 +764,6 @@ class Counter:
             assert await client.counter("stock/coffee").get() == 0
         """
         try:
-            return (await self._keys.get(self._name, int, scope=self._scope)).value
+            return (await self._keys.get(self._name, int, scope=self._scope, consistency="eventual")).value
         except NotFoundError:
             return 0

@@ -48,8 +48,8 @@ from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.records import ConfigRecord
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_consensus_quorum.state_transfer import StateTransfer
-from mpreg_core import NS_PER_MS, NS_PER_S, ConsensusContext, Member, NodeId, Proposal, Voters
-from mpreg_core.toolbox import COMPACTION_KEY
+from mpreg_core import NS_PER_MS, NS_PER_S, ConsensusContext, EngineDiscarded, Member, NodeId, Proposal, Voters
+from mpreg_core.toolbox import COMPACTION_KEY, are_founded_apart
 
 CHANGE_DELAY_NS = 500 * NS_PER_MS
 """Approximate delay from a change of the desired voters to the reconfiguration."""
@@ -412,6 +412,8 @@ class Reconfiguration:
         state = self._state
         if state.voter_set.config_id != NO_CONFIG_ID:
             state.drop("cluster_given_up")
+            if are_founded_apart(state.voter_set.config_id.cluster.founded_ms, cluster.founded_ms):
+                state.out.emit(EngineDiscarded())
         state.timers.cancel(("bootstrap", ""))
         config = ConfigRecord(state.boot, cluster, 1, (cluster.founder,), boots=(0,), since=state.boot)
         state.ledger.reset(config)
@@ -468,7 +470,7 @@ class Reconfiguration:
 
     def _choose_cluster(self) -> bool:
         """Join another cluster if enough members report it, and ask them for its configuration."""
-        cluster = self.reports.cluster()
+        cluster = None if self._state.is_replaying else self.reports.cluster()  # the node needs its decisions first
         if cluster is not None:
             reporters = [node for node, each in self.reports.clusters.items() if each == cluster]
             self._join(cluster)

@@ -57,6 +57,7 @@ from mpreg_core import (
     ConsensusContext,
     Decided,
     Effects,
+    EngineDiscarded,
     Horizon,
     Member,
     NodeId,
@@ -64,7 +65,7 @@ from mpreg_core import (
     ProposalView,
     Voters,
 )
-from mpreg_core.toolbox import decompress, first_position
+from mpreg_core.toolbox import are_founded_apart, decompress, first_position
 
 REPLAY_MAX = 1_000
 """Decisions from the journal or from a snapshot that one step reports."""
@@ -399,6 +400,11 @@ class Raft:
         if state.cluster is not None:
             state.drop("log_given_up")
         self._election.become_follower(now_ns, state.term)
+        if state.cluster is not None and are_founded_apart(state.cluster.founded_ms, theirs.founded_ms):
+            while self._replay:
+                self._replay_decisions(now_ns)
+            self._commit_to(now_ns, state.log.last_index)  # after a restart, it is unknown which are committed
+            state.emit(EngineDiscarded())
         state.timers.pop("bootstrap", None)
         state.log.reset(0, 0, None)
         state.applied = type(state.applied)()

@@ -34,6 +34,7 @@ from mpreg_node.security.overlay import overlay
 from mpreg_node.security.record import EMPTY, Issuer, SecurityRecord
 from mpreg_node.security.tokens import FileAuthenticator
 from mpreg_node.storage.group_commit import JournalWriter
+from mpreg_node.storage.owner import Owner, check_owner
 
 LOOPBACK_ONLY = "no authentication is configured: the HTTP API listens on loopback only"
 NO_KEYS = (
@@ -83,6 +84,7 @@ def plan_of(
     services: bool = True,
     record: SecurityRecord = EMPTY,
     checks_disk: bool = True,
+    checks_owner: bool = True,
     loaded: Plan | None = None,
 ) -> Plan:
     """Decide what the node runs. `specs` are `--plugins` flags, `backend` is asyncio or trio.
@@ -119,9 +121,12 @@ def plan_of(
                 tried(partial(spec.check, service_plan, resolved.services[name]))
     if problems or resolved is None or transport is None:
         raise ConfigProblems(problems)
-    journal = JournalWriter(Path(config.node.data_dir) / config.node.id if config.node.data_dir else None)
+    folder = Path(config.node.data_dir, config.node.id) if config.node.data_dir else None
+    journal = JournalWriter(folder, Owner.of(config))
     if checks_disk:
         journal.check()
+    if checks_owner:
+        check_owner(config)
     own = own_certificate(tls, clock.wall_ms()) if tls is not None else None
     is_renewed = bool(issuer or record.issuer.certificate)
     late = judge(own) if own is not None and (own.is_overdue or not is_renewed) else None

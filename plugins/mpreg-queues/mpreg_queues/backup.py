@@ -17,8 +17,8 @@ from mpreg_client.wire.jobs import DAY_MS, CopiedJob, JobId, Kept, NewJob, Put
 from mpreg_core import Decided, MpregError, NoQuorumError
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.broker import QueueBroker
-from mpreg_queues.options import QueueOptions
 from mpreg_queues.records import HISTORY_ID_KEY, Origin, Origins, Page, encode, total_size
+from mpreg_queues.room import Limits
 from mpreg_queues.waiters import Reply
 
 PART_BYTES = 256 * 1024
@@ -66,12 +66,12 @@ class QueueBackup:
         """Reply with the room that `restore` would take and the room that is left, by the name of each limit."""
 
         def measure(missing: Sequence[CopiedJob]) -> None:
-            index, options = self._broker.job_index, self._limits()
+            index, limits = self._broker.job_index, self._limits()
             size, times = total_size(missing), self._overcommit
-            found = {f"bytes of jobs ({times} times `max_bytes`)": (size, options.max_bytes - index.bytes)}
+            found = {f"bytes of jobs ({times} times `max_bytes`)": (size, limits.bytes - index.bytes)}
             for queue, count in Counter(job.queue for job in missing).items():
                 limit = f"jobs in the queue {queue} ({times} times `max_jobs`)"
-                found[limit] = count, options.max_jobs - index.queue(queue).count
+                found[limit] = count, limits.jobs - index.queue(queue).count
             reply(found)
 
         self._find_missing(name, jobs, measure, reply)
@@ -124,9 +124,9 @@ class QueueBackup:
         """The multiple of the limits that a restore may fill: all members may have filled the same room at once."""
         return max(2, self._broker.consensus.member_count)
 
-    def _limits(self) -> QueueOptions:
+    def _limits(self) -> Limits:
         options, times = self._broker.options(), self._overcommit
-        return QueueOptions(max_jobs=times * options.max_jobs, max_bytes=times * options.max_bytes)
+        return Limits(times * options.max_jobs, times * options.max_bytes, is_shared=False)
 
     def _is_done(self, at: JobId) -> bool:
         slot = self._broker.job_index.slot(at.place)

@@ -8,8 +8,8 @@ from mpreg_core import InvalidInputError, MpregError, NoQuorumError, OverloadedE
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.job_index import JobIndex, QueueIndex
-from mpreg_queues.options import QueueOptions
 from mpreg_queues.records import PAGE_PREFIX, UNDELIVERED, DeliveryState, Job, Page, encode, size_of, total_size
+from mpreg_queues.room import Limits, uses_of
 from mpreg_queues.slot import PageSlot
 from mpreg_queues.waiters import Consumer, OpenProposal, PendingReply, SlotChange
 
@@ -41,18 +41,15 @@ class EnqueueBatcher:
         self._last: dict[str, int] = {}  # queue -> slot of the last page that this hub proposed
         self.bytes = 0
 
-    def check_room(self, queue: QueueIndex, jobs: list[NewJob], options: QueueOptions) -> None:
+    def check_room(self, name: str, jobs: list[NewJob], limits: Limits) -> None:
         """Raise `OverloadedError` if these jobs have no room now, and `InvalidInputError` if they never have."""
-        if len(jobs) > options.max_jobs:
-            raise InvalidInputError(
-                f"the queue {queue.name} takes {options.max_jobs} jobs, got {len(jobs)} in one batch"
-            )
-        count, held = queue.count + len(self._jobs.get(queue.name, ())), self._job_index.bytes + self.bytes
-        if count + len(jobs) > options.max_jobs:
-            raise OverloadedError(f"the queue {queue.name} is full: it has {count} jobs of at most {options.max_jobs}")
-        if held + total_size(jobs) > options.max_bytes:
-            most = f"{held} bytes of at most {options.max_bytes}"
-            raise OverloadedError(f"the queues of {self._consensus.pool} are full: their jobs have {most}")
+        if len(jobs) > limits.jobs:
+            raise InvalidInputError(f"the queue {name} takes {limits.jobs} jobs, got {len(jobs)} in one batch")
+        waiting = self._jobs.get(name, ())
+        uses = uses_of(self._job_index, name, limits, self.bytes if waiting else 0)
+        for use, more in zip(uses, (len(waiting) + len(jobs), total_size(jobs), 1, 1), strict=False):
+            if jobs and use.used + more > use.limit:
+                raise OverloadedError(f"the queue {name} is full: it has {use}; see `mpreg queues`")
 
     def add(self, queue: str, jobs: list[Job], pending: PendingReply) -> None:
         """Add jobs to the next page of a queue."""

@@ -75,20 +75,20 @@ class Binder:
                 raise OverloadedError(f"pool {binding.pool} has {BINDINGS_MAX} bindings: unbind some, or use wildcards")
             await keys.put(binding.key, to_builtins(binding), scope=scope, consistency="linearizable")
         if scope != "federation" and not await self._has(binding, "federation"):
-            await keys.put(binding.key, to_builtins(binding), scope="federation")
+            await keys.put(binding.key, to_builtins(binding), scope="federation", consistency="eventual")
 
     async def _remove(self, binding: Binding) -> None:
         keys, scope = self._access.node.state, scope_of(binding.pool)
         if not await self._has(binding, scope) and binding.key not in self._queues.bound.by_key:
             return
         if scope != "federation":  # the copy may not have come here, and a delete needs it
-            await keys.put(binding.key, to_builtins(binding), scope="federation")
+            await keys.put(binding.key, to_builtins(binding), scope="federation", consistency="eventual")
         await anyio.sleep(IN_TRANSIT_S)
         with suppress(NotFoundError):
             await keys.delete(binding.key, scope=scope, consistency="linearizable")
         if scope != "federation":
             with suppress(NotFoundError):
-                await keys.delete(binding.key, scope="federation")
+                await keys.delete(binding.key, scope="federation", consistency="eventual")
 
     async def _has(self, binding: Binding, scope: Scope) -> bool:
         keys, is_copy = self._access.node.state, scope != scope_of(binding.pool)

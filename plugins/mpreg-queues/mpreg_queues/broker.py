@@ -67,6 +67,7 @@ from mpreg_queues.records import (
     encode,
     page_decoder,
 )
+from mpreg_queues.room import Limits
 from mpreg_queues.slot import PageSlot
 from mpreg_queues.waiters import Consumer, OpenProposal, PendingReply, Reply, SlotChange, ignore
 
@@ -118,14 +119,13 @@ class QueueBroker:
 
     # Calls of programs
 
-    def put(self, put: Put, reply: Reply, limits: QueueOptions | None = None, origins: Origins = NO_ORIGINS) -> None:
+    def put(self, put: Put, reply: Reply, limits: Limits | None = None, origins: Origins = NO_ORIGINS) -> None:
         """Enqueue jobs, except those whose ids are known. Raises `OverloadedError` or `InvalidInputError`.
 
         If this hub's process was paused, the producer may have retried at another hub. If the deduplication window may
         have passed since, the jobs are refused.
         """
-        limits = limits or self.options()
-        self._batcher.check_room(self.job_index.queue(put.queue), self.job_index.unknown(put.jobs), limits)
+        self._batcher.check_room(put.queue, self.job_index.unknown(put.jobs), limits or Limits.of(self.options()))
         end_ns, is_late = self._state.now_ns + DECISION_TIMEOUT_NS, self.consensus.may_be_behind
         may_have_waited = self._state.now_ns < self._state.woke_ns + DECISION_TIMEOUT_NS
         turnover = self._turnover_before_waking() if is_late and may_have_waited else inf
@@ -256,7 +256,8 @@ class QueueBroker:
             self._dead_letter_expired()
 
     def _dead_letter_expired(self) -> None:
-        for slot, positions in self.job_index.claim_expired(self._state.now_ns - ns(self.options().max_age)):
+        max_age = self.options().max_age
+        for slot, positions in self.job_index.claim_expired(self._state.now_ns - ns(max_age)) if max_age else ():
             consumer = dead_letter_consumer(self, slot.page.queue, self._state.now_ns, is_expired=True)
             self._changes.setdefault(slot.number, SlotChange()).claims.append((consumer, slot.page.number, positions))
         self._advance()

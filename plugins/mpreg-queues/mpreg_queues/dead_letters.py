@@ -4,7 +4,6 @@ The hub takes such a job as a worker does, enqueues it in the dead-letter queue,
 meanwhile, another one does the same after the visibility timeout. A requeue is the same move in the other direction.
 """
 
-import sys
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
@@ -27,6 +26,7 @@ from mpreg_core import MpregError
 from mpreg_queues.job_index import JobIndex
 from mpreg_queues.options import QueueOptions
 from mpreg_queues.records import TIMED_OUT, TOO_OLD, Origin, Origins, dead_letter_id
+from mpreg_queues.room import UNLIMITED, Limits
 from mpreg_queues.waiters import Consumer, Reply, ignore
 
 MOVE_TIMEOUT_MS = 30_000
@@ -38,7 +38,7 @@ class Broker(Protocol):
     options: Callable[[], QueueOptions]
     job_index: JobIndex
 
-    def put(self, put: Put, reply: Reply, limits: QueueOptions, origins: Origins) -> None: ...
+    def put(self, put: Put, reply: Reply, limits: Limits, origins: Origins) -> None: ...
 
     def settle(self, settle: Settle, reply: Reply) -> None: ...
 
@@ -86,7 +86,7 @@ def move(broker: Broker, queue: str, given: Sequence[GivenJob], reply: Reply) ->
             reply(outcome)
 
     most = max(broker.options().max_jobs, len(jobs))  # a restore, or an earlier limit, may have made a larger page
-    limits = replace(broker.options(), max_jobs=most, max_bytes=sys.maxsize)  # the ack frees as much as the put takes
+    limits = UNLIMITED._replace(jobs=most) if is_requeue else UNLIMITED  # the ack frees as much as the put takes
     try:
         broker.put(Put(target, "pool", tuple(jobs)), on_put, limits, origins)
     except MpregError as error:

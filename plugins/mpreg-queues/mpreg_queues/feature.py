@@ -32,6 +32,7 @@ from mpreg_client.wire.outcomes import error_of
 from mpreg_core import (
     NS_PER_S,
     Decided,
+    EngineDiscarded,
     NodeId,
     NodeStateChanged,
     PoolId,
@@ -52,6 +53,7 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_queues.administration import remove, show
 from mpreg_queues.backup import QueueBackup
 from mpreg_queues.broker import QueueBroker
+from mpreg_queues.carry_over import CarryOver
 from mpreg_queues.intake import MessageIntake
 from mpreg_queues.monitoring import dead_letters, problems, statistics, without_worker
 from mpreg_queues.options import QueueOptions
@@ -76,13 +78,18 @@ class Queues(Feature, Timer):
         self.brokers: dict[str, QueueBroker] = {}
         self.backups: dict[str, QueueBackup] = {}
         self.bound = context.messages.fanout.bound
+        self._carry_over = CarryOver(self._state, self.backups)
         self.events = {
+            EngineDiscarded: self._on_discarded,
             Decided: self._on_decided,
             ReadDone: self._on_read,
             PoolLeft: self._on_left,
             NodeStateChanged: self._on_node_state,
         }
-        self.timed = (self,)
+        self.timed = (self, self._carry_over)
+
+    def start(self) -> None:
+        self._carry_over.start()
 
     def _wake(self, at_ns: int) -> None:
         self.due_ns = min(self.due_ns, at_ns)
@@ -99,6 +106,12 @@ class Queues(Feature, Timer):
         self.brokers[stack.pool] = QueueBroker(self._state, stack, lambda: self.options(), self._wake)
         self.backups[stack.pool] = QueueBackup(self._state, self.brokers[stack.pool])
         self.bound.serve(stack.pool, MessageIntake(self.brokers[stack.pool]).enqueue)
+
+    def _on_discarded(self, stack: PoolStack, _: EngineDiscarded) -> None:
+        """Begin with an empty broker, because the next decisions are those of another engine."""
+        if stack.pool in self.brokers:
+            self._carry_over.add(stack.pool)
+            self.on_pool(stack)
 
     def _on_left(self, stack: PoolStack, _: PoolLeft) -> None:
         if stack is self._state.retained:
@@ -136,9 +149,8 @@ class Queues(Feature, Timer):
         found: list[Usage] = []
         for pool, broker in self.brokers.items():
             job_index, name = broker.job_index, f"the queue storage of {pool}"
-            pages = sum(bool(slot.unfinished) for slot in job_index.slots.values())
             found.append(Usage(name, job_index.bytes, options.max_bytes, "bytes", advice))
-            found.append(Usage(name, pages, PLACES_MAX, "pages", advice))
+            found.append(Usage(name, job_index.pages, PLACES_MAX, "pages", advice))
             if longest := max(job_index.queues.values(), key=lambda queue: queue.count, default=None):
                 is_private = bool(self._state.settings.authorization.roles)  # `/health` needs no token
                 name = f"the longest queue of {pool}" if is_private else f"the queue {longest.name!r}"
@@ -146,7 +158,8 @@ class Queues(Feature, Timer):
         return found
 
     def problems(self) -> Sequence[Problem]:
-        return [each for broker in self.brokers.values() for each in problems(broker, self._state.now_ns)]
+        found = [each for broker in self.brokers.values() for each in problems(broker, self._state.now_ns)]
+        return found + self._carry_over.problems()
 
     def gauges(self) -> Mapping[CounterKey, float]:
         """Return sums by pool: the names of queues are unbounded, and may be private."""

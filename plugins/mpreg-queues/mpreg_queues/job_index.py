@@ -27,13 +27,13 @@ VACANT_MIN = 256
 
 
 class QueueIndex:
-    """The unfinished jobs of one queue. `count` and `bytes` are their number and their size."""
+    """The unfinished jobs of one queue. `count`, `bytes` and `pages` are their number, their size and their slots."""
 
-    __slots__ = ("active_ns", "by_key", "bytes", "count", "is_reading", "name", "ready", "tail", "unconfirmed")
+    __slots__ = ("active_ns", "by_key", "bytes", "count", "is_reading", "name", "pages", "ready", "tail", "unconfirmed")
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.count = self.bytes = 0
+        self.count = self.bytes = self.pages = 0
         self.active_ns = 0
         """When a worker last had one of the jobs, or the delay of a nak ended."""
         self.ready: list[JobRef] = []
@@ -51,13 +51,14 @@ class QueueIndex:
 class JobIndex:
     """The slots and queues of a pool.
 
-    `newest` is the highest page number seen or proposed. `bytes` is the size of all unfinished jobs.
+    `newest` is the highest page number seen or proposed. `bytes` and `pages` are the size and the slots of all
+    unfinished jobs.
     """
 
     def __init__(self) -> None:
         self.slots: dict[int, PageSlot] = {}
         self.queues: dict[str, QueueIndex] = {}
-        self.newest = self.bytes = 0
+        self.newest = self.bytes = self.pages = 0
         self.turnover = 0.0
         """Deduplication windows that have passed; it never decreases.
 
@@ -149,6 +150,7 @@ class JobIndex:
         queue.tail = max(queue.tail, (page.number, slot.number))
         queue.count += len(jobs)
         self._add_bytes(queue, total_size(jobs))
+        self._add_pages(queue, not slot.unfinished)
         slot.unfinished.update(positions)
         slot.unconfirmed.update(positions)
         for position, job in enumerate(jobs, first):
@@ -206,6 +208,7 @@ class JobIndex:
         """Remove finished jobs, and make the next job of each of their keys a candidate."""
         jobs = [slot.page.jobs[position] for position in positions]
         slot.unfinished.difference_update(positions)
+        self._add_pages(queue, -(not slot.unfinished))
         slot.unconfirmed.difference_update(positions)
         if not slot.unconfirmed:
             queue.unconfirmed.pop(slot.number, None)
@@ -233,6 +236,10 @@ class JobIndex:
     def _add_bytes(self, queue: QueueIndex, size: int) -> None:
         queue.bytes += size
         self.bytes += size
+
+    def _add_pages(self, queue: QueueIndex, count: int) -> None:
+        queue.pages += count
+        self.pages += count
 
     def _clear(self, slot: PageSlot) -> None:
         """Finish all jobs of a page that is being replaced. This hub may have missed some of their acks."""

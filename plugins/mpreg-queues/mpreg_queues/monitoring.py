@@ -1,4 +1,4 @@
-"""The statistics of a pool's queues, and their problems: dead letters, and backlogs without a worker.
+"""The statistics of a pool's queues, and their problems: dead letters, and backlogs that grow or lack a worker.
 
 A hub knows only the workers that wait at itself. But it learns of every delivery in its pool, and a worker that waits
 anywhere gets a free job at once. So a queue has no worker if a job has long been free, and none was with a worker.
@@ -14,6 +14,7 @@ from mpreg_node.features.operations.finding import listed
 from mpreg_node.kernel.feature import Problem
 from mpreg_queues.broker import QueueBroker
 from mpreg_queues.job_index import JobIndex, QueueIndex
+from mpreg_queues.room import Limits, Use, uses_of
 from mpreg_queues.slot import PageSlot
 
 IDLE_NS = 15 * NS_PER_S
@@ -58,6 +59,19 @@ def problems(broker: QueueBroker, now_ns: int) -> Iterator[Problem]:
         if counts:
             queues = [f"{count} in {name!r:.60}" for name, count in counts.most_common()]
             yield Problem(kind, pool, f"pool {pool} has {what}: {listed(queues)}")
+    if filling := [f"{name!r:.60} with {use}" for name, use in half_full(index, Limits.of(broker.options()))]:
+        yield Problem("queue_filling", pool, f"pool {pool} has queues that are half full or more: {listed(filling)}")
+
+
+def half_full(index: JobIndex, limits: Limits) -> list[tuple[str, Use]]:
+    """Return each queue that uses half of one of its bounds, with that use, the fullest first."""
+    names = {name.removesuffix(DEAD_LETTER_SUFFIX) for name in index.queues}
+    found = [(name, max(uses_of(index, name, limits), key=_share)) for name in sorted(names)]
+    return sorted((each for each in found if _share(each[1]) >= 0.5), key=lambda each: -_share(each[1]))
+
+
+def _share(use: Use) -> float:
+    return use.used / max(1, use.limit)
 
 
 def dead_letters(index: JobIndex) -> Counter[str]:

@@ -60,7 +60,7 @@ async def _hub() -> AsyncIterator[str]:
 
     ports = [f"network.{plane}_port=0" for plane in ("listen", "gossip", "membership", "consensus", "routing")]
     alone = ["node.id=hub", "node.hub_tier=global", "network.listen_host=127.0.0.1", "consensus.starts_alone=true"]
-    config = load_config(sets=[*alone, *ports], env={})
+    config = load_config(sets=[*alone, *ports, "node.storage=memory"], env={})
     async with Node(config) as hub:
         yield hub.status().node.routing
 

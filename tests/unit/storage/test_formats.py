@@ -12,8 +12,9 @@ from mpreg_node import Node
 from mpreg_node.config.load import read_config
 from mpreg_node.kernel.bindings import PersistentState, decode_remembered
 from mpreg_node.storage import group_commit
+from mpreg_node.storage.folders import folder_of
 from mpreg_node.storage.formats import FORMAT
-from mpreg_node.storage.group_commit import JournalWriter, folder_of
+from mpreg_node.storage.group_commit import JournalWriter
 from mpreg_node.storage.wal import WriteAheadLog
 
 OF_FORMAT_1 = [3, []]

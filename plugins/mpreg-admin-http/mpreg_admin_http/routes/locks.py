@@ -154,7 +154,9 @@ async def renew(prefix: str, call: Call[Nothing, LeaseBody]) -> Nothing:
 async def _ttl_s(call: Call[Nothing, LeaseBody], key: str, prefix: str) -> float:
     """Return the TTL with which `acquire` has made a lease, or the default if this node does not have it."""
     with suppress(MpregError, ValidationError, KeyError, TypeError):
-        return convert((await call.backend.keys.get(key, scope=call.body.scope)).value["ttl"], float)
+        return convert(
+            (await call.backend.keys.get(key, scope=call.body.scope, consistency="eventual")).value["ttl"], float
+        )
     return TTLS_S[prefix]
 
 

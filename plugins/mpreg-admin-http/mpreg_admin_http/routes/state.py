@@ -23,10 +23,12 @@ from mpreg_admin_http.messages import (
     StateQuery,
     WatchQuery,
 )
+from mpreg_client.keys import quorum_hint
 from mpreg_core import (
     DEFAULT_SCOPE,
     CompactedError,
     InvalidInputError,
+    MpregError,
     NodeApi,
     Scope,
     StateApi,
@@ -109,6 +111,11 @@ async def delete(call: Call[DeleteQuery, Nothing]) -> DeletedAnswer:
 async def entries(call: Call[StateListQuery, Nothing]) -> EntriesAnswer:
     """List at most `limit` entries and about `PAGE_BYTES_MAX`. Copies of a key in several scopes share a page."""
     query = call.query
+    try:
+        await call.node.state.confirm(query.prefix, query.scope, query.consistency)
+    except MpregError as error:
+        quorum_hint.add_hint(error, quorum_hint.READ)
+        raise
     found, revision = call.node.state.iterate(query.prefix, scope=query.scope, after=(query.after, LAST))
     page: list[StateEntry] = []
     size, sees_all = 0, call.access.has_role("viewer")

@@ -14,6 +14,7 @@ const WAITERS_MAX = 5;
 const KINDS = {
   keys: {
     path: "/api/state",
+    query: { consistency: "eventual" }, // the page must show the keys without a quorum, too
     field: "entries",
     id: ({ key, scope }) => [key, scope],
     columns: [
@@ -93,7 +94,8 @@ export class Store {
     const [name, prefix] = [byId("store-kind").querySelector(":checked").value, byId("store-prefix").value];
     this.#readAt = Infinity;
     try {
-      const page = await this.#read(KINDS[name].path, { prefix, after: this.#afters.at(-1) ?? "", limit: PAGE });
+      const query = { ...KINDS[name].query, prefix, after: this.#afters.at(-1) ?? "", limit: PAGE };
+      const page = await this.#read(KINDS[name].path, query);
       if (asked === this.#asked) this.#show(name, prefix, page);
     } finally {
       if (asked === this.#asked) this.#readAt = performance.now();

@@ -88,7 +88,9 @@ def _targets(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[st
 
 def _keys(node: NodeHttp, ctx: typer.Context, incomplete: str) -> Iterable[str]:
     scope = ctx.params.get("scope") or _get(node, "/api/status")["node"]["default_scope"]
-    kept = node.call("GET", "/api/state", timeout_s=ANSWER_S, prefix=incomplete, scope=scope, limit=NAMES_MAX)
+    kept = node.call(
+        "GET", "/api/state", timeout_s=ANSWER_S, prefix=incomplete, scope=scope, limit=NAMES_MAX, consistency="eventual"
+    )
     return [each["key"] for each in kept["entries"]]
 
 

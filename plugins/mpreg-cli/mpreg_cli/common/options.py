@@ -40,8 +40,13 @@ ScopeOption = Annotated[
     ),
 ]
 ConsistencyOption = Annotated[
-    Consistency,
-    typer.Option("--consistency", help="eventual: use only this node's replica. linearizable: use a quorum."),
+    Consistency | None,
+    typer.Option(
+        "--consistency",
+        help="eventual: use only this node's replica. linearizable: use a quorum. Default: linearizable, unless the "
+        "key is eventual.",
+        show_default=False,
+    ),
 ]
 ServiceArgument = Annotated[
     str,

@@ -179,12 +179,12 @@ async def _main(
             served = "".join(f", {name} {endpoint}" for name, endpoint in sorted(runner.served.items()))
             told = (config.node.id, config.node.hub_tier, listening, served)
             log.info("node %s (%s) listens: %s%s", *told, extra={"event": "Listening"})
-            if config.node.data_dir is None:
-                log.info(
-                    "state is in memory only, and a pool loses its quorum if most of its voters restart together; "
-                    "set node.data_dir to persist it",
-                    extra={"event": "MemoryOnly"},
-                )
+            if config.node.data_dir is not None:
+                folder = os.path.abspath(os.path.join(config.node.data_dir, config.node.id))
+                log.info("its data is in %s", folder, extra={"event": "DataDirectory"})
+            else:
+                text = "it has no data directory, so a restart loses all that only this node has"
+                log.info(text, extra={"event": "MemoryOnly"})
             notify("READY=1")
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(live)

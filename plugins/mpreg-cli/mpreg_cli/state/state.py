@@ -47,7 +47,7 @@ IfVersionOption = Annotated[
 def get(
     key: KeyArgument,
     scope: ScopeOption = "federation",
-    consistency: ConsistencyOption = "eventual",
+    consistency: ConsistencyOption = None,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
@@ -55,7 +55,7 @@ def get(
 ) -> None:
     """Read a key. Exit code 1: there is no such key.
 
-    Example: mpreg state get limits/eu --consistency linearizable
+    Example: mpreg state get limits/eu
     """
     path = _path(key)
     asked = Asked(api, token, output, watch)
@@ -83,7 +83,7 @@ def put(
         bool, typer.Option("--if-absent", help="Only if the key does not exist. Needs a quorum.")
     ] = False,
     scope: ScopeOption = "federation",
-    consistency: ConsistencyOption = "eventual",
+    consistency: ConsistencyOption = None,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
@@ -106,7 +106,7 @@ def delete(
     key: KeyArgument,
     if_version: IfVersionOption = None,
     scope: ScopeOption = "federation",
-    consistency: ConsistencyOption = "eventual",
+    consistency: ConsistencyOption = None,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
@@ -126,16 +126,17 @@ def delete(
 def list_entries(
     prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="Only keys that begin with this.")] = "",
     scope: Annotated[Scope | None, typer.Option(help="Only this scope.", show_default=False)] = None,
+    consistency: ConsistencyOption = None,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
     watch: WatchOption = None,
 ) -> None:
-    """List the keys that the node holds.
+    """List keys.
 
     Example: mpreg state list limits/
     """
-    show(lambda node: _all(node, prefix, scope), draw_entries, Asked(api, token, output, watch))
+    show(lambda node: _all(node, prefix, scope, consistency), draw_entries, Asked(api, token, output, watch))
 
 
 @app.command("watch", cls=VerbCommand)
@@ -187,12 +188,12 @@ def line(entry: Answer) -> str:
     return clean(f"{entry['revision']}  {entry['key']}  {value}")
 
 
-def _all(node: NodeHttp, prefix: str, scope: str | None) -> Answer:
+def _all(node: NodeHttp, prefix: str, scope: str | None, consistency: str | None) -> Answer:
     """The whole list, page by page."""
-    answer = node.get("/api/state", prefix=prefix, scope=scope)
+    answer = node.get("/api/state", prefix=prefix, scope=scope, consistency=consistency)
     page = answer
     while page["next"] is not None:
-        page = node.get("/api/state", prefix=prefix, scope=scope, after=page["next"])
+        page = node.get("/api/state", prefix=prefix, scope=scope, consistency=consistency, after=page["next"])
         answer["entries"] += page["entries"]
     return {name: value for name, value in answer.items() if name != "next"}
 

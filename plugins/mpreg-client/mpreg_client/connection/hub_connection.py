@@ -43,6 +43,7 @@ from mpreg_client.wire.frames import (
     Pong,
     QueueDelivery,
     ShortcutOffer,
+    Stalled,
     Subscribe,
     Took,
 )
@@ -255,13 +256,15 @@ class HubConnection:
             elif type(message) is Done:
                 self._on_done(link, message)
             elif type(message) is Delivery:
-                self._subscriptions.take(message)
+                self._subscriptions.take(message, partial(_acknowledge, link) if message.to_acknowledge else None)
             elif type(message) is Part:
                 self._on_part(link, calls, message)
             elif isinstance(message, QueueDelivery):
                 if message.to_acknowledge:
                     self._to_acknowledge[message.message.id, message.queues[0]] = None
-                self._subscriptions.take(message.message, message.queues, plain=message.plain)
+                self._subscriptions.take(message.message, None, message.queues, plain=message.plain)
+            elif isinstance(message, Stalled):
+                self._subscriptions.end_stalled(message.topic)
             elif isinstance(message, CancelCall):
                 calls.cancel(message.call)
             elif isinstance(message, ShortcutOffer):
@@ -378,3 +381,8 @@ class HubConnection:
 
 def _is_refusal(answer: Answer) -> bool:
     return answer.code == UnavailableError.code and not answer.delivered
+
+
+def _acknowledge(link: Link, message_id: str) -> None:
+    """Tell the hub that has sent a message, even if the client is moving to another one."""
+    link.put(Took(message_id, ""))

@@ -4,11 +4,13 @@ from collections.abc import Sequence
 from typing import Any, Never, Protocol
 
 from mpreg_client.keys.prefix_watch import PrefixWatch
+from mpreg_client.keys.quorum_hint import READ, add_hint
 from mpreg_client.keys.watch import Watch
 from mpreg_client.values.typed import typed_entry
 from mpreg_client.wire.services import WatchAnswer, WatchCall
 from mpreg_core.api.messages import TypeForm
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Consistency, KeysApi, Scope, StateEntry
+from mpreg_core.errors import MpregError
 
 
 class KeyValueBase(KeysApi, Protocol):
@@ -20,21 +22,35 @@ class KeyValueBase(KeysApi, Protocol):
         kind: TypeForm[T] = ANYTHING,
         *,
         scope: Scope = DEFAULT_SCOPE,
-        consistency: Consistency = "eventual",
+        consistency: Consistency | None = None,
         timeout: float = 5.0,
     ) -> StateEntry[T]:
-        return typed_entry(await self.find(key, scope, consistency, timeout), kind)
+        try:
+            return typed_entry(await self.find(key, scope, consistency, timeout), kind)
+        except MpregError as error:
+            if consistency != "eventual":
+                add_hint(error, READ)
+            raise
 
     async def scan[T = Any](
-        self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
+        self,
+        prefix: str = "",
+        kind: TypeForm[T] = ANYTHING,
+        *,
+        scope: Scope | None = None,
+        consistency: Consistency | None = None,
     ) -> Sequence[StateEntry[T]]:
-        """List the entries whose keys start with a prefix, from the node's local replica.
+        """List the entries whose keys start with a prefix.
 
         :param prefix: the prefix of the keys. The default lists all.
         :param kind: the type of the value: a dataclass, a msgspec Struct, a pydantic model, or a JSON type such as
             `list[int]`.
         :param scope: only keys of this scope. The default lists all scopes.
+        :param consistency: `eventual` lists the node's replica. By default, the list has every write that committed
+            before the call. Without a `scope`, that holds for the default scope, and for each scope in which the node
+            knows a linearizable key with this prefix.
         :returns: each `StateEntry`, sorted by key and scope.
+        :raises NoQuorumError: no quorum responded in time.
         :raises InvalidInputError: a value is not of the type `kind`.
 
         Example::

@@ -8,6 +8,7 @@ import msgspec
 
 from mpreg_client.flow_control.outgoing_writes import ClientWrites
 from mpreg_client.keys.base import KeyValueBase
+from mpreg_client.keys.quorum_hint import READ, WRITE, add_hint
 from mpreg_client.keys.write_order import WriteOrder, raise_if_late
 from mpreg_client.values.typed import typed_entry
 from mpreg_client.wire import services as calls
@@ -22,9 +23,13 @@ from mpreg_core.api.state import (
     Scope,
     StateEntry,
 )
+from mpreg_core.errors import MpregError
 
 ANSWER_S = 5.0
 """Time for a response, beyond the time that a long poll waits for a change."""
+
+LIST_S = 10.0
+"""Time for a page of a list. Before the first one, the hub confirms that it is up to date."""
 
 AT_HUB = None
 """The destination of eventual writes, which wait for no pool."""
@@ -69,15 +74,20 @@ class HubKeys(KeyValueBase):
         policy: PolicyName | None = None,
         if_version: str | None = None,
         if_absent: bool = False,
-        consistency: Consistency = "eventual",
+        consistency: Consistency | None = None,
         timeout: float = 5.0,
         ttl: float | None = None,
         ephemeral: bool = False,
     ) -> StateEntry:
         value = calls.to_json(value, from_program=True)
         call = calls.PutCall(key, value, scope, policy, if_version, if_absent, consistency, timeout, ttl, ephemeral)
-        is_decided = consistency != "eventual" or policy == "consensus" or if_version is not None or bool(if_absent)
-        return await self._write(calls.PUT, call, StateEntry, timeout, value, is_decided)
+        is_decided = call.named_consistency != "eventual"
+        try:
+            return await self._write(calls.PUT, call, StateEntry, timeout, value, is_decided)
+        except MpregError as error:
+            if is_decided and not call.is_conditional:
+                add_hint(error, WRITE)
+            raise
 
     async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = DEFAULT_SCOPE) -> StateEntry:
         call = calls.TakeCall(key, value, ttl, wait, scope)
@@ -116,7 +126,7 @@ class HubKeys(KeyValueBase):
         write = partial(self._order.write, call.scope, call.key, send=send)
         return await self._outgoing.send(call.scope if is_decided else AT_HUB, call.key, value, timeout, write)
 
-    async def find(self, key: str, scope: Scope, consistency: Consistency, timeout: float) -> StateEntry:
+    async def find(self, key: str, scope: Scope, consistency: Consistency | None, timeout: float) -> StateEntry:
         call = calls.GetCall(key, scope, consistency, timeout)
         return await self._ask(calls.GET, call, StateEntry, timeout, idempotent=True)
 
@@ -126,12 +136,17 @@ class HubKeys(KeyValueBase):
         *,
         scope: Scope = DEFAULT_SCOPE,
         if_version: str | None = None,
-        consistency: Consistency = "eventual",
+        consistency: Consistency | None = None,
     ) -> int:
         return await self._write(calls.DELETE, calls.DeleteCall(key, scope, if_version, consistency), int, ANSWER_S)
 
     async def list[T = Any](
-        self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
+        self,
+        prefix: str = "",
+        kind: TypeForm[T] = ANYTHING,
+        *,
+        scope: Scope | None = None,
+        consistency: Consistency | None = None,
     ) -> Sequence[StateEntry[T]]:
         """The same as `scan`. At an embedded node, `list` is not async and also returns the revision: prefer `scan`.
 
@@ -139,6 +154,7 @@ class HubKeys(KeyValueBase):
         :param kind: the type of the value: a dataclass, a msgspec Struct, a pydantic model, or a JSON type such as
             `list[int]`.
         :param scope: only keys of this scope. The default lists all scopes.
+        :param consistency: as in `scan`.
         :returns: each `StateEntry`, sorted by key and scope.
         :raises InvalidInputError: a value is not of the type `kind`.
 
@@ -147,16 +163,26 @@ class HubKeys(KeyValueBase):
             keys = [entry.key for entry in await client.state.list("quotas/")]
         """
         found: list[StateEntry] = []
-        call = calls.ListCall(prefix, scope)
-        while more := await self._ask(calls.LIST, call, list[StateEntry], idempotent=True):
-            found += more
-            call.after = more[-1].key, more[-1].scope
+        call = calls.ListCall(prefix, scope, consistency=consistency)
+        try:
+            while more := await self._ask(calls.LIST, call, list[StateEntry], LIST_S, idempotent=True):
+                found += more
+                call.after = more[-1].key, more[-1].scope
+        except MpregError as error:
+            if consistency != "eventual":
+                add_hint(error, READ)
+            raise
         return [typed_entry(entry, kind) for entry in found]
 
     async def scan[T = Any](
-        self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
+        self,
+        prefix: str = "",
+        kind: TypeForm[T] = ANYTHING,
+        *,
+        scope: Scope | None = None,
+        consistency: Consistency | None = None,
     ) -> Sequence[StateEntry[T]]:
-        return await self.list(prefix, kind, scope=scope)
+        return await self.list(prefix, kind, scope=scope, consistency=consistency)
 
     async def renew(self, key: str, index: int, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 3.0) -> None:
         call = calls.RenewCall(key, index, scope, timeout)

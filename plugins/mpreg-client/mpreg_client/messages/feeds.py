@@ -71,7 +71,8 @@ class Feed[T](Source[T]):
     def put(self, value: T) -> None:
         """Append a value. If the buffer is full, drop the oldest."""
         if len(self._queue) >= EVENT_QUEUE_MAX:
-            self._drop()
+            self._queue.popleft()
+            self._count_drop()
         self._queue.append(value)
         if self._waiting:
             self._wake()
@@ -86,9 +87,8 @@ class Feed[T](Source[T]):
             if self._waiting and len(self._queue) >= self.batch_size:
                 self._wake()
 
-    def _drop(self) -> None:
-        """Drop the oldest value. Log the first drop, and then one in `EVENT_QUEUE_MAX`."""
-        self._queue.popleft()
+    def _count_drop(self) -> None:
+        """Log the first drop, and then one in `EVENT_QUEUE_MAX`."""
         self.dropped += 1
         self._drops.count += 1
         self._drops.on_drop()

@@ -3,7 +3,8 @@
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable
 
-from mpreg_client.messages.feeds import Drops, Feed, received
+from mpreg_client.messages.feeds import Drops, received
+from mpreg_client.messages.message_feed import MessageFeed, Receipt
 from mpreg_client.messages.trie import TopicTrie
 from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.runtime.loops import Loop, Loops, call_in, current_event_loop
@@ -22,7 +23,7 @@ class GroupReader:
     such a task ends, its last message is redelivered, because the task may have failed.
     """
 
-    def __init__(self, feed: Feed[Message], finish: Callable[[Message], None]) -> None:
+    def __init__(self, feed: MessageFeed, finish: Callable[[Message], None]) -> None:
         self._feed = feed
         self._finish = finish
         self._task = current_task()
@@ -56,8 +57,8 @@ class Subscriptions:
     """Feeds by pattern and queue group, with a cache of the matches by topic. The empty group means no group."""
 
     def __init__(self, loops: Loops | None = None) -> None:
-        self._feeds: TopicTrie[dict[str, list[Feed[Message]]]] = TopicTrie()
-        self._of_topic: dict[tuple[str, str], list[Feed[Message]]] = {}
+        self._feeds: TopicTrie[dict[str, list[MessageFeed]]] = TopicTrie()
+        self._of_topic: dict[tuple[str, str], list[MessageFeed]] = {}
         self._seen: OrderedDict[str, None] = OrderedDict()  # ids of plain messages, oldest first
         self.drops = Drops()
         self.loops = loops or Loops()
@@ -70,9 +71,9 @@ class Subscriptions:
         """The patterns and groups to subscribe to at the hub."""
         return tuple((pattern, queue) for pattern, queues in self._feeds.items() for queue in queues)
 
-    def add(self, pattern: str, queue: str = "") -> Feed[Message]:
+    def add(self, pattern: str, queue: str = "") -> MessageFeed:
         """Add a subscription, and return its feed."""
-        feed: Feed[Message] = Feed(f"messages on {pattern}", self.drops)
+        feed = MessageFeed(pattern, self.drops)
         feed.outlasts_jobs = not queue
         self.loops.add(feed)
         queues = self._feeds.get(pattern) or self._feeds.put(pattern, {})
@@ -80,7 +81,7 @@ class Subscriptions:
         self._of_topic.clear()
         return feed
 
-    def remove(self, pattern: str, queue: str, feed: Feed[Message]) -> bool:
+    def remove(self, pattern: str, queue: str, feed: MessageFeed) -> bool:
         """Remove a subscription. Return True if it was the last one of its pattern and group."""
         queues = self._feeds.get(pattern, {})
         feeds = queues[queue]
@@ -93,10 +94,18 @@ class Subscriptions:
             self._feeds.remove(pattern)
         return not feeds
 
-    def take(self, delivery: Delivery, queues: tuple[str, ...] = (), *, plain: bool = True) -> None:
+    def take(
+        self,
+        delivery: Delivery,
+        acknowledge: Callable[[str], None] | None,
+        queues: tuple[str, ...] = (),
+        *,
+        plain: bool = True,
+    ) -> None:
         """Deliver a message to all plain feeds, and round-robin to one feed of each of its queue groups.
 
-        During a failover, two hubs may send the same message. Plain feeds get it once.
+        `acknowledge` gets its id when all of them have read it. During a failover, two hubs may send the same message.
+        Plain feeds get it once, and the second copy is acknowledged at once.
         """
         feeds = self._wanting(delivery.topic, "") if plain and self._is_new(delivery.id) else []
         for queue in queues:
@@ -104,13 +113,26 @@ class Subscriptions:
             if in_group:
                 feeds = [*feeds, in_group[0]]
                 in_group.append(in_group.pop(0))
+        receipt = None if acknowledge is None else Receipt(acknowledge, delivery.id, 1)
         it, message = delivery, None
         for feed in feeds:
             if message is None or type(message.payload) in (dict, list):  # a subscriber may change those
                 message = received(it.topic, it.payload, it.origin, it.id, it.identity, it.headers)
             if message is None:
-                return
-            feed.put(message)
+                break
+            if receipt is not None and feed.receipt_of(it.id) is None:
+                receipt.readers += 1
+                feed.put(message, receipt)
+            else:
+                feed.put(message)
+        if receipt is not None:
+            receipt.sign()
+
+    def end_stalled(self, topic: str) -> None:
+        """End the feeds of a topic that have long read nothing."""
+        for feed in [feed for queues in self._feeds.match(topic) for feeds in queues.values() for feed in feeds]:
+            feed.end_if_stalled(topic)
+        self._of_topic.clear()
 
     def _is_new(self, id: str) -> bool:
         if id in self._seen:
@@ -120,11 +142,11 @@ class Subscriptions:
             self._seen.popitem(last=False)  # a plain dict would scan all the slots that were freed before
         return True
 
-    def _wanting(self, topic: str, queue: str) -> list[Feed[Message]]:
+    def _wanting(self, topic: str, queue: str) -> list[MessageFeed]:
         feeds = self._of_topic.get((topic, queue))
         if feeds is None:
             if len(self._of_topic) >= TOPICS_REMEMBERED_MAX:
                 self._of_topic.clear()
             found = [feed for queues in self._feeds.match(topic) for feed in queues.get(queue, ())]
-            feeds = self._of_topic[topic, queue] = found
+            feeds = self._of_topic[topic, queue] = [feed for feed in found if feed.error is None]
         return feeds

@@ -21,6 +21,7 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Concatenate,
+    Literal,
     Never,
     Self,
     Unpack,
@@ -221,10 +222,10 @@ class Client(_Blocking):
         name: str = "",
         concurrency: int | None = None,
         tags: Mapping[str, str] | None = None,
-        strict: bool = False,
+        strict: Literal[True] = True,
     ) -> list[str]:
         """Serve each public method of an interface. Those of the implementation are plain functions, as in `serve`."""
-        handlers = handlers_of(interface, implementation, name, is_blocking=True, is_strict=strict)
+        handlers = handlers_of(interface, implementation, name, is_blocking=True, strict=strict)
         with ExitStack() as undo:
             for service, handler in handlers.items():
                 self.serve(service, handler, concurrency=concurrency, tags=tags)

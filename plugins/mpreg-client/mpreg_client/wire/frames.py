@@ -80,7 +80,7 @@ class ClientHello(Struct, frozen=True, array_like=True, tag=1):
 
     If it `is_shortcut`, the client has another hub, and a refusal costs it nothing. `home` names that other hub, in
     whose region the client's calls count. A hub of 0.5.0 needs `has_metadata` to be true. `protocol` is the client's
-    `PROTOCOL_VERSION`, which 0.5.0 does not send.
+    `PROTOCOL_VERSION`, which 0.5.0 does not send. If it `acknowledges`, it says `Took` for a `Delivery` that asks.
     """
 
     federation: Name
@@ -90,6 +90,7 @@ class ClientHello(Struct, frozen=True, array_like=True, tag=1):
     has_metadata: bool = False
     home: Name = ""
     protocol: int = 0
+    acknowledges: bool = False
 
 
 class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
@@ -182,6 +183,7 @@ class Publish(Struct, frozen=True, array_like=True, tag=5, gc=False):
     """A message for all who subscribed to its topic; `Done` with its id follows, at least once when it is durable.
 
     If nobody subscribes within `wait_ms`, one that is to arrive `at_least_once` fails, unless `allow_no_receivers`.
+    It waits as long for room at the hub.
     """
 
     number: int
@@ -300,7 +302,10 @@ class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
 
 
 class Delivery(Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """A message that matches one of the client's patterns or several; it comes once."""
+    """A message that matches one of the client's patterns or several; it comes once.
+
+    With `to_acknowledge`, the hub keeps it until the client says `Took`: its plain subscribers have read it.
+    """
 
     id: Name
     topic: Name
@@ -308,6 +313,7 @@ class Delivery(Struct, frozen=True, array_like=True, tag=11, gc=False):
     origin: Name
     identity: Principal | None = None
     headers: HeaderBlock = b""
+    to_acknowledge: bool = False
 
 
 class Done(Struct, frozen=True, array_like=True, tag=12):
@@ -366,7 +372,7 @@ class QueueDelivery(Struct, frozen=True, array_like=True, tag=17, gc=False):
 
 
 class Took(Struct, frozen=True, array_like=True, tag=18):
-    """The acknowledgement of a queue group's message, by its id."""
+    """The acknowledgement of a message by its id, for a queue group. Without one, it is for the plain subscribers."""
 
     id: Name
     queue: Name
@@ -412,7 +418,15 @@ class Part(Struct, frozen=True, array_like=True, tag=21, gc=False):
     has_items: bool = False
 
 
+class Stalled(Struct, frozen=True, array_like=True, tag=22):
+    """The hub no longer waits for the client's subscribers of a topic that have long read nothing. They are to end."""
+
+    topic: Name
+
+
 FROM_CLIENT = (
     ClientHello, ClientRequest, Offer, Handled, Publish, Subscribe, Ping, CancelRequest, Took, FindShortcut, Part,
 )  # fmt: skip
-TO_CLIENT = (ClientWelcome, Answer, Call, Delivery, Done, Pong, MoveOn, CancelCall, QueueDelivery, ShortcutOffer, Part)
+TO_CLIENT = (
+    ClientWelcome, Answer, Call, Delivery, Done, Pong, MoveOn, CancelCall, QueueDelivery, ShortcutOffer, Part, Stalled,
+)  # fmt: skip

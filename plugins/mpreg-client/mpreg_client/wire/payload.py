@@ -8,7 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from mpreg_client.values.annotations import SCALARS
-from mpreg_client.values.changes import may_change, warn_of_change
+from mpreg_client.values.changes import check_unchanged, may_change
 from mpreg_client.values.encoding import (
     NOT_ENCODED,
     TOO_DEEP,
@@ -36,7 +36,7 @@ _EXACT, _PLAIN = SCALARS - {float}, frozenset((dict, list))
 def encode_payload(payload: Payload) -> bytes:
     """Encode a payload for the wire. Raises `InvalidInputError` if it is neither JSON nor bytes.
 
-    If its own class would read it as another value, there is a `ChangedValueWarning`.
+    That error is a `ChangedValueWarning` if its own class would read it as another value.
     """
     if isinstance(payload, BYTES):
         return _MARK + payload
@@ -49,7 +49,7 @@ def encode_payload(payload: Payload) -> bytes:
             if b"null" in (text := encode_json(payload)) and may_hold_nan(payload):
                 check_plain(msgspec.to_builtins(payload, enc_hook=lambda checked: None), True, [])
             if may_change(payload):
-                warn_of_change([payload])
+                check_unchanged([payload])
             return text
         elif (hooks := hooks_of(cls)) and hooks.sent_as is bytes:
             return _MARK + bytes(hooks.encode(payload))
@@ -58,7 +58,7 @@ def encode_payload(payload: Payload) -> bytes:
         objects: list[object] = []
         check_plain(payload, b"null" in text and may_hold_nan(payload), objects)
         if objects:
-            warn_of_change(objects)
+            check_unchanged(objects)
     except NOT_ENCODED as error:
         raise InvalidInputError(f"expected a payload of JSON or of bytes alone: {explain(error, payload)}") from None
     return text

@@ -7,7 +7,7 @@ from typing import Annotated, Any, cast
 
 import msgspec
 
-from mpreg_client.values.changes import warn_of_change
+from mpreg_client.values.changes import check_unchanged
 from mpreg_client.values.encoding import NOT_ENCODED, check_plain, explain, plain_other
 from mpreg_client.wire.arguments import check_texts
 from mpreg_client.wire.instance_checks import check_reason
@@ -159,7 +159,7 @@ class GetCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
 
     key: str
     scope: Scope = "federation"
-    consistency: Consistency = "eventual"
+    consistency: Consistency | None = None
     timeout: Seconds = 5.0
 
 
@@ -186,11 +186,22 @@ class PutCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     policy: PolicyName | None = None
     if_version: str | None = None
     if_absent: bool = False
-    consistency: Consistency = "eventual"
+    consistency: Consistency | None = None
     timeout: Seconds = 5.0
     ttl: float | None = None
     ephemeral: bool = False
     window: Window | None = None
+
+    @property
+    def is_conditional(self) -> bool:
+        return bool(self.if_absent) or self.if_version is not None
+
+    @property
+    def named_consistency(self) -> Consistency | None:
+        """The consistency that the arguments ask for, or None if the write follows its key."""
+        if self.is_conditional or self.policy == "consensus":
+            return "linearizable"
+        return self.consistency or (None if self.policy is None else "eventual")
 
 
 class TakeCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -210,7 +221,7 @@ class DeleteCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True)
     key: str
     scope: Scope = "federation"
     if_version: str | None = None
-    consistency: Consistency = "eventual"
+    consistency: Consistency | None = None
     window: Window | None = None
 
 
@@ -229,6 +240,7 @@ class ListCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     prefix: str = ""
     scope: Scope | None = None
     after: tuple[str, str] = ("", "")
+    consistency: Consistency | None = None
 
 
 class MembersCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -344,7 +356,7 @@ def to_json(value: object, *, from_program: bool = False) -> Json:
         check_plain(value, False, objects)
         data: Json = msgspec.to_builtins(value, str_keys=True, enc_hook=plain_other)
         if objects:
-            warn_of_change(objects, keeps_marks=False)
+            check_unchanged(objects, keeps_marks=False)
     except NOT_ENCODED as error:
         raise InvalidInputError(f"expected a JSON value: {explain(error, value)}") from None
     return data

@@ -18,8 +18,10 @@ from mpreg_node.runtime import clock
 EVENTS_WAIT_S_MAX = 60.0
 
 
-def entries(node: RunningNode, call: ListCall, shows: Callable[[str], bool] | None = None) -> list[StateEntry]:
+async def entries(node: RunningNode, call: ListCall, shows: Callable[[str], bool] | None = None) -> list[StateEntry]:
     """The next entries of a list of keys, of those that it `shows`."""
+    if not call.after[0]:
+        await node.keys.confirm(call.prefix, call.scope, call.consistency)
     found, _ = node.keys.iterate(call.prefix, scope=call.scope, after=call.after)
     return list(fitting(found if shows is None else (entry for entry in found if shows(entry.key))))
 

@@ -115,7 +115,7 @@ def for_clients(node: RunningNode, state: NodeState) -> dict[str, Handler]:
     keys = node.keys
 
     async def listed(call: calls.ListCall) -> object:
-        return client_views.entries(node, call)
+        return await client_views.entries(node, call)
 
     async def members(call: calls.MembersCall) -> object:
         return client_views.members(state, call)

@@ -363,7 +363,7 @@ class Node:
         checks_disk = is_start or config.node.data_dir != self._config.node.data_dir
         return plan_of(
             config, self._plugins, self._specs, backend=self._backend, services=self._services,
-            record=self._security.record, checks_disk=checks_disk, loaded=loaded,
+            record=self._security.record, checks_disk=checks_disk, checks_owner=is_start, loaded=loaded,
         )  # fmt: skip
 
     def _apply_security_record(self) -> None:

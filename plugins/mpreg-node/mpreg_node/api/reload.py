@@ -32,7 +32,7 @@ LOGS = "the program that embeds this node configures logging"
 
 FIXED: Mapping[str, str] = {
     **dict.fromkeys(("node.id", "node.region", "node.hub_tier", "node.stands_by_for", "federation.name"), KNOWN),
-    "node.data_dir": JOURNAL,
+    **dict.fromkeys(("node.data_dir", "node.storage"), JOURNAL),
     **dict.fromkeys(("network.listen_host", "network.listen_port", "network.gossip_port"), OPEN),
     **dict.fromkeys(("network.membership_port", "network.consensus_port", "network.routing_port"), OPEN),
     "network.advertise_host": KNOWN,

@@ -86,6 +86,7 @@ from mpreg_core.contracts.events import (
     RequestPassed,
     ServingChanged,
     StateChanged,
+    SubscriberStalled,
 )
 from mpreg_core.contracts.router import Policy
 from mpreg_core.errors import (
@@ -102,7 +103,7 @@ from mpreg_node.api.catalog.catalog import catalog_of, check_call, once_each
 from mpreg_node.api.catalog.discovery import caller_of, discover_here
 from mpreg_node.api.catalog.instance_fetch import GatherCall, Gathered, InstanceFetcher
 from mpreg_node.api.catalog.registration import Registrations
-from mpreg_node.api.commands import Commands
+from mpreg_node.api.commands import DURABLE_TIMEOUT_S, Commands
 from mpreg_node.api.events.ring import MEASUREMENTS, EventRing
 from mpreg_node.api.events.streams import Broadcast
 from mpreg_node.api.security.callers import ExpiringCallers
@@ -470,15 +471,17 @@ class RunningNode(Federation, NodeApi):
                     topic,
                     encoded,
                     answer,
+                    at_least_once=at_least_once,
                     allow_no_receivers=allow_no_receivers,
                     wait_ns=ns(timeout),
                     identity=identity,
                     headers=block,
                 )
 
-            if at_least_once:
+            if at_least_once or self._driver.core.itself.messages.is_bound(topic):
                 check_timeout(timeout)
-                taken: Taken = await self.commands.durable(self._driver.perform(publish, is_local=True))
+                published = self._driver.perform(publish, is_local=self._state.settings.tier != "cluster")
+                taken: Taken = await self.commands.durable(published, timeout + DURABLE_TIMEOUT_S)
                 message_id, receivers = taken.id, taken.receivers
             else:
                 with self._driver.step() as core:
@@ -498,7 +501,7 @@ class RunningNode(Federation, NodeApi):
         if kind is not ANYTHING:
             check_type(kind)
         with self._driver.step() as core:
-            token = core.messages.subscribe(pattern, queue)
+            token = core.messages.subscribe(pattern, queue, acknowledges=True)
             feed = self.subscriptions.add(pattern, queue)  # before the step ends: a message may wait for it
             if queue:
                 self._queues[token] = queue
@@ -534,6 +537,8 @@ class RunningNode(Federation, NodeApi):
                 self.keys.restored.compare()
         elif type(event) is Published:
             self._on_published(event)
+        elif type(event) is SubscriberStalled and not event.client:
+            self.subscriptions.end_stalled(event.topic)
         elif type(event) is NodeStateChanged and event.state == "draining":
             self.keys.watchers.dismiss()
         elif type(event) is PoolJoined:
@@ -543,7 +548,11 @@ class RunningNode(Federation, NodeApi):
         if self.subscriptions:
             delivery = Delivery(event.id, event.topic, event.payload, event.origin, event.identity, event.headers)
             queues = tuple(self._queues[token] for token in event.chosen if token in self._queues)
-            self.subscriptions.take(delivery, queues, plain=event.plain)
+            acknowledge = partial(self._on_read, "".join(queues)) if event.at_least_once else None
+            self.subscriptions.take(delivery, acknowledge, queues, plain=event.plain)
+
+    def _on_read(self, group: str, message_id: str) -> None:
+        self.shared_step.add(lambda core: core.messages.on_read(message_id, group))
 
     def events(self, *kinds: type[Event]) -> AbstractAsyncContextManager[AsyncIterator[Occurrence]]:
         return self._events.listen(*kinds)

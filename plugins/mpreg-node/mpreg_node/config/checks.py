@@ -74,6 +74,8 @@ def _node(config: NodeConfig, report: Report) -> None:
         )
     elif node.stands_by_for == node.id:
         report(("node", "stands_by_for"), f"expected another hub's id, got {own}")
+    if node.storage == "memory" and node.data_dir is not None:
+        report(("node", "storage"), "a node in memory has no data directory: remove this key, or node.data_dir")
     if len(node.tags) > TAGS_MAX:
         report(("node", "tags"), f"expected at most {TAGS_MAX} tags, got {len(node.tags)}")
     for key, text in node.tags.items():

@@ -4,7 +4,6 @@ Precedence: flags and `--set`, then `MPREG_*` variables, then the file, then def
 """
 
 import os
-import socket
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path as FilePath
 from typing import Any, cast
@@ -17,6 +16,7 @@ from mpreg_node.config.checks import advise, check
 from mpreg_node.config.decode import Decoder, Text, field_types, kind_of, unknown_key
 from mpreg_node.config.environment import CONFIG_DIR, CONFIG_PATH, settings
 from mpreg_node.config.model import SECTION_OF, SECTIONS, Choice, NodeConfig
+from mpreg_node.config.node_defaults import with_node_defaults
 from mpreg_node.config.problems import NOWHERE, ConfigProblems, Layer, Origin, Path, Problem, dotted
 from mpreg_node.config.references import substitute
 from mpreg_node.config.role_checks import empty_grants
@@ -66,6 +66,7 @@ def read_config(
     if path:
         file = FilePath(os.path.expanduser(path))
         data, layers.origins = _read_mapping(file)
+        layers.file = str(file.absolute())
         env = {CONFIG_DIR: str(file.absolute().parent), **env}
     else:
         layers.origins = dict.fromkeys(_paths(data or {}), NOWHERE)
@@ -81,7 +82,7 @@ def read_config(
     forms = ShellForms(env, layers.origins)
     layers.tree = cast("dict[str, object]", forms.resolve(layers.tree))
     layers.problems += forms.problems
-    return _decode(layers, (*warnings, *forms.warnings))
+    return _decode(layers, env, (*warnings, *forms.warnings))
 
 
 def _paths(data: Mapping[str, object], above: Path = ()) -> Iterator[Path]:
@@ -104,6 +105,7 @@ class _Layers:
     """The merged values, their origins, and the strategies that a higher layer has overridden."""
 
     def __init__(self) -> None:
+        self.file = ""
         self.tree: dict[str, object] = {}
         self.origins: dict[Path, Origin] = {}
         self.problems: list[Problem] = []
@@ -152,7 +154,7 @@ class _Layers:
         self.origins |= {(*path, *at): found._replace(line=0) for at, found in inner.items()}
 
 
-def _decode(layers: _Layers, warnings: tuple[Problem, ...]) -> tuple[NodeConfig, list[Problem]]:
+def _decode(layers: _Layers, env: Mapping[str, str], warnings: tuple[Problem, ...]) -> tuple[NodeConfig, list[Problem]]:
     decoder = Decoder(layers.origins)
     values: dict[str, Any] = {}
     for key, data in layers.tree.items():
@@ -166,10 +168,7 @@ def _decode(layers: _Layers, warnings: tuple[Problem, ...]) -> tuple[NodeConfig,
                 values[key] = section
         else:
             decoder.problem((key,), unknown_key(key, list(SECTIONS)))
-    config = NodeConfig(**values, origins=layers.origins)
-    if not config.node.id and ("node", "id") not in layers.origins:
-        host_name = socket.gethostname().partition(".")[0]
-        config = msgspec.structs.replace(config, node=msgspec.structs.replace(config.node, id=host_name))
+    config = with_node_defaults(NodeConfig(**values, origins=layers.origins, file=layers.file), env)
     config = _with_listed_roles(config, layers.tree)
     config = msgspec.structs.replace(
         config, warnings=(*warnings, *advise(config), *empty_grants(layers.tree, layers.origins))

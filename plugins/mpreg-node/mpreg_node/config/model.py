@@ -53,7 +53,8 @@ class Section(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 class NodeSection(Section, frozen=True, kw_only=True):
     """Identity, placement and storage of the node.
 
-    - `id`: the node's name, unique in the federation. By default, it is the host's name.
+    - `id`: the node's name, unique in the federation. By default, it is the id that the data directory has
+      stored, or else the host's name.
     - `region`: the node's geographic region, such as `eu-west`.
     - `hub_tier`: the node's tier in the hub tree. A `leaf` is no hub. Its earlier name `cluster` works too, and is
       the one in JSON and metrics.
@@ -64,8 +65,9 @@ class NodeSection(Section, frozen=True, kw_only=True):
       global hubs, or regional hubs of one region.
     - `drain_timeout`: how long a graceful shutdown waits for requests in flight, and for new voters to catch up. A
       supervisor must wait longer before it kills the process.
-    - `data_dir`: the directory that persists the node's identity, keys and consensus state. Without it, a restart loses
-      them.
+    - `data_dir`: the directory that persists the node's identity, keys, locks and jobs. By default, a hub uses
+      systemd's `STATE_DIRECTORY`, or else `mpreg` in `XDG_STATE_HOME` or `~/.local/state`. A leaf has none by default.
+    - `storage`: with `memory`, a hub has no data directory, and a restart loses all that only this hub had.
     - `tags`: metadata that other nodes can read. `zone` names its availability zone.
     """
 
@@ -78,6 +80,7 @@ class NodeSection(Section, frozen=True, kw_only=True):
     stands_by_for: str | None = None
     drain_timeout: Seconds = 30.0
     data_dir: File | None = None
+    storage: Literal["disk", "memory"] = "disk"
     tags: dict[str, str] = {}
 
     def __post_init__(self) -> None:
@@ -107,17 +110,18 @@ class FederationSection(Section, frozen=True, kw_only=True):
     - `name`: the federation's name. All its nodes need the same one.
     - `seeds`: seed nodes, as `host:membership_port`. A node without `parent_hub` discovers a hub through them. If a
       name has several addresses, it tries each.
-    - `peers`: addresses of other nodes by id: a host, or a host with its ports. A node joins none of them for being
-      listed here: global hubs find each other by `seeds`.
-    - `bootstrap_expect`: for global hubs: how many must meet before a new federation commits anything or admits
-      other nodes. Give all global hubs the same number. It has no effect once the global pool has voters.
+    - `peers`: addresses of other nodes by id: a host, or a host with its ports. A global hub without stored state
+      joins the global hubs among these and its seeds, or founds the global pool with a majority of them.
+    - `bootstrap_expect`: for global hubs: how many must meet before a new federation commits anything, instead of that
+      majority. Give all global hubs the same number. It has no effect once the global pool has voters.
     - `default_scope`: the scope of a key, counter or proposal if the caller names none. Give all nodes the same one.
       If it is not set, a node keeps the default of the release that last wrote its `data_dir`. A new node takes the
       default of the hub that it joins, and a new federation has `federation`.
     - `voter_placement`: whether voters are placed by region and zone. If false, the oldest members vote.
       Give all hubs the same value.
     - `separate_from`: ids of hubs that have this federation's name, and run in another global pool on purpose.
-      `mpreg doctor` does not report them as `separate_pools`. It prevents no join.
+      `mpreg doctor` does not report them as `separate_pools`. This hub does not wait for them, and joins them only
+      if they are seeds.
     """
 
     name: str = "mpreg"
@@ -428,7 +432,7 @@ class SecuritySection(Section, frozen=True, kw_only=True):
 
 
 class NodeConfig(Section, frozen=True, kw_only=True):
-    """A node's whole configuration. `warnings` and `origins` are metadata, and are not printed."""
+    """A node's whole configuration. `warnings`, `origins` and its `file` are metadata, and are not printed."""
 
     node: NodeSection = NodeSection()
     federation: FederationSection = FederationSection()
@@ -449,6 +453,7 @@ class NodeConfig(Section, frozen=True, kw_only=True):
     security: SecuritySection = SecuritySection()
     warnings: tuple[Problem, ...] = ()
     origins: Origins = field(default_factory=dict)
+    file: str = ""
 
     def choice(self, family: Family) -> Choice:
         """The section of a family."""
@@ -477,5 +482,5 @@ class NodeConfig(Section, frozen=True, kw_only=True):
         return f"NodeConfig({self.redacted()})"
 
 
-SECTIONS = tuple(item.name for item in fields(NodeConfig) if item.name not in ("warnings", "origins"))
+SECTIONS = tuple(item.name for item in fields(NodeConfig) if item.name not in ("warnings", "origins", "file"))
 """The top-level keys of a configuration file."""

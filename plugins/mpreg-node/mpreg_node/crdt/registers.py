@@ -136,10 +136,10 @@ class Decision(State, frozen=True, array_like=True, tag=7):
         return self.renewed if self.renewed > self.index else self.index
 
     def write(self, value: Json, by: Write) -> Self:
-        raise ConflictError("the key is linearizable: write it with consistency=linearizable")
+        raise ConflictError("the key is linearizable: leave out the consistency, or use another key")
 
     def erase(self, by: Write) -> Self:
-        raise ConflictError("the key is linearizable: delete it with consistency=linearizable")
+        raise ConflictError("the key is linearizable: leave out the consistency")
 
     def alive(self) -> bool:
         return self.text != GONE

@@ -1,14 +1,14 @@
 """State store: one node's replica of the keys of all its scopes, as encoded CRDT versions."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Literal
+from typing import Literal, cast
 
 import msgspec
 from msgspec import Struct, structs
 
 from mpreg_core import limits
 from mpreg_core.api.messages import Json
-from mpreg_core.api.state import PolicyName, Scope, StateEntry
+from mpreg_core.api.state import Consistency, PolicyName, Scope, StateEntry
 from mpreg_core.errors import (
     ConflictError,
     InvalidInputError,
@@ -98,6 +98,10 @@ class StateStore:
         """Called when there is a new tombstone for `trim` or for `wake`."""
         self.on_void: Callable[[FullKey, int], None] = lambda full, index: None
         """Gets the index of a decision that a restore removes, although it is above the time of the restore."""
+        self.on_overruled: Callable[[FullKey, Version, Decision, int], None] = lambda *_: None
+        """Gets an eventual version that a decision has replaced, that decision, and the version's revision."""
+        self.is_rival: Callable[[FullKey, Decision, Decision], bool] = lambda full, held, other: False
+        """True if another replica's later decision must not replace the held one."""
         self._epochs = Epochs()
         self.dropped: list[Change] = []  # by a restore; cleared by the caller that notifies watchers
 
@@ -175,8 +179,11 @@ class StateStore:
             raise _missing(full)
         if if_version is not None:
             self._check_version(full, True, if_version)
-        stamp = self.clock.now(wall_ms, after=max(after, held.stamp()))
-        return self._keep(full, held.erase(Write(stamp, self._node, self._actor)))
+        return self._keep(full, self.erased(held, wall_ms=wall_ms, after=after))
+
+    def erased(self, version: Version, *, wall_ms: int, after: Stamp = 0) -> Version:
+        """Return this node's tombstone of an eventual version, with a stamp above `after`."""
+        return version.erase(Write(self.clock.now(wall_ms, after=max(after, version.stamp())), self._node, self._actor))
 
     def epoch(self, full: FullKey) -> Stamp:
         """The epoch to which the next decision about a key belongs."""
@@ -243,6 +250,15 @@ class StateStore:
         """Return the CRDT state of a key, which may be a tombstone."""
         slot = self._slots.get(full)
         return decode(slot.payload).state if slot is not None else None
+
+    def consistency(self, full: FullKey) -> Consistency | None:
+        """Return the kind of a key, if it is known. A removed key has one only if it was linearizable."""
+        if full in self.decided:
+            return "linearizable"
+        slot = self._slots.get(full)
+        if slot is None or full in self._removed:
+            return None
+        return "eventual" if slot.alive else "linearizable"
 
     def payload(self, full: FullKey) -> bytes:
         """The encoded version of a key, removed ones included, for other replicas; empty if nothing is known of it."""
@@ -427,11 +443,19 @@ class StateStore:
             return None
         if held is None:
             return None if _forgettable(version, wall_ms) else (version, received)
+        if not is_committed and self._is_rival(full, held, version):
+            return None
         merged = held.merge(version)
         # Bytes stay as they came if they can: a later release may have appended something.
         is_theirs = merged.state is version.state and merged.epoch == version.epoch
         payload = received if is_theirs else encode(merged)
         return (merged, payload) if payload != self._slots[full].payload else None
+
+    def _is_rival(self, full: FullKey, held: Version, other: Version) -> bool:
+        ours, theirs = held.state, other.state
+        if type(ours) is not Decision or type(theirs) is not Decision or held.epoch != other.epoch:
+            return False
+        return theirs.newest > ours.newest and self.is_rival(full, ours, theirs)
 
     def _is_stale(self, full: FullKey, version: Version, held: Version | None) -> bool:
         """True for another replica's version that is older than a tombstone which is no longer active here."""
@@ -502,6 +526,9 @@ class StateStore:
             self._order.add(full)
         elif not slot.alive:
             self.tombstones.discard(full)
+        was_eventual = type(state) is Decision and full not in self.decided and (slot.alive or full in self._removed)
+        if was_eventual and (eventual := decode(slot.payload)).epoch >= version.epoch:  # else a restore replaces it
+            self.on_overruled(full, eventual, cast("Decision", state), slot.revision)
         if not alive:
             self._add_tombstone(full, version, payload, slot, rounds)
         if alive and type(state) is Decision:

@@ -41,7 +41,9 @@ from mpreg_node.features.state.compaction import Compaction
 from mpreg_node.features.state.decisions import Decisions
 from mpreg_node.features.state.future_writes import FutureWrites
 from mpreg_node.features.state.leases import EventualLeases
+from mpreg_node.features.state.lost_values import LostValues
 from mpreg_node.features.state.replication import Replication
+from mpreg_node.features.state.rival_pools import RivalPools
 from mpreg_node.features.state.rollback import Rollback
 from mpreg_node.features.state.writes import EventualWrites
 from mpreg_node.features.topology.hierarchy import Hierarchy
@@ -91,6 +93,8 @@ class NodeCore(Kernel):
         self.decisions = Decisions(state, self.replication)
         self.rollback = Rollback(state, self.replication, self.decisions)
         self.compaction = Compaction(state, self.replication, self.decisions, self.rollback)
+        self.lost_values = LostValues(state, self.replication, self.decisions)
+        rival_pools = RivalPools(state, self.replication, self.decisions, self.lost_values)
         self.leases = EventualLeases(state, self.replication)
         self.writes = EventualWrites(self.replication, self.leases)
         self.puts = ClientPuts(state, self.requests, self.replication, self.writes, self.decisions)
@@ -112,7 +116,7 @@ class NodeCore(Kernel):
             self.messages.fanout.propagation, self.messages, binding_keys, self.requests,
             self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts, far_tombstones,
             self.handoff, self.tables, self.probes, self.proxies, self.requests.scheduler.recalls, splits,
-            self.balancers, self.puts,
+            self.balancers, self.puts, self.lost_values, rival_pools,
         ):  # fmt: skip
             self.add(feature)
         self.plugin_features: dict[str, Feature] = {}
@@ -133,7 +137,8 @@ class NodeCore(Kernel):
         context = FeatureContext(
             self.state, self.requests, self.registrations, self.replication, self.decisions,
             StrategyMigration(self.state, self.pools), find, self.directory, self.takeover, self.tables, self.messages,
-            self.probes, self._future_writes, self.plugin_features, self.balancers, self.searches, options or {},
+            self.probes, self._future_writes, self.plugin_features, self.balancers, self.searches,
+            options or {}, self.lost_values,
         )  # fmt: skip
         for spec in specs:
             try:

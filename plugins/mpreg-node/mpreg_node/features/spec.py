@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from mpreg_node.features.shared.tables import Tables
     from mpreg_node.features.state.decisions import Decisions
     from mpreg_node.features.state.future_writes import FutureWrites
+    from mpreg_node.features.state.lost_values import LostValues
     from mpreg_node.features.state.replication import Replication
     from mpreg_node.kernel.migration import StrategyMigration
     from mpreg_node.kernel.state import NodeState
@@ -73,6 +74,7 @@ class FeatureContext:
     - `balancers`: selects the balancer of each service.
     - `searches`: the requests of `InstanceSearch`.
     - `options`: those of the plugins at the start, by name. The inner part takes steps before the outer one exists.
+    - `lost_values`: the values that have lost to a conflicting write.
     """
 
     state: NodeState
@@ -92,6 +94,7 @@ class FeatureContext:
     balancers: Balancers = _NOT_GIVEN
     searches: NumberedSearches = _NOT_GIVEN
     options: Mapping[str, Any] = field(default_factory=dict)
+    lost_values: LostValues = _NOT_GIVEN
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,6 +30,8 @@ class NodeContext(Protocol):
     sender: Endpoint | None
     stands_by: bool
     is_remembered: bool
+    awaits: str
+    expects_hubs: bool
     swapped: dict[tuple[PoolTier, Family], tuple[StrategyBinding, ...]]
     engines: dict[PoolId, tuple[StrategyBinding, Closed]]
     losses: dict[str, str]

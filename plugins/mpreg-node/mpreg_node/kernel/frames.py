@@ -63,7 +63,7 @@ class Welcome(Struct, frozen=True, array_like=True, tag=2):
 class Refused(Struct, frozen=True, array_like=True, tag=3):
     """Negative join response. `hubs` are others to try.
 
-    `code`: `certificate`, `federation`, `wire`, `tier`, `region`, `full`, `id_in_use`, `draining`, `bootstrap`.
+    `code`: `certificate`, `federation`, `wire`, `tier`, `region`, `full`, `id_in_use`, `draining`.
     """
 
     wants: PoolTier

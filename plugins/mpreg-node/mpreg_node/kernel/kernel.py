@@ -31,10 +31,11 @@ from mpreg_core.names import Endpoint, pool_id
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.kernel.actions import Action
 from mpreg_node.kernel.bindings import NODE_JOURNAL, PersistentState
-from mpreg_node.kernel.events import KernelEvent, PositionChanged, VotersDue
+from mpreg_node.kernel.events import KernelEvent, NodeIdentified, PositionChanged, VotersDue
 from mpreg_node.kernel.feature import CONTROL, Feature, OnEvent, OnFrame
 from mpreg_node.kernel.frames import Goodbye, Hello, Mark, MarkEcho, PoolKeys, Refused, Welcome
 from mpreg_node.kernel.hierarchy.admission import Admission
+from mpreg_node.kernel.hierarchy.founding import Founder
 from mpreg_node.kernel.hierarchy.join import Joiner
 from mpreg_node.kernel.hierarchy.uplink import Uplink
 from mpreg_node.kernel.ingress import Ingress
@@ -65,6 +66,7 @@ class Kernel:
         self.pools = Pools(state, self.topics, self._entered, self._drain_events)
         self.uplink = Uplink(state)
         self.joining = Joiner(state, self.pools, self.uplink, self._attached)
+        self._founder = Founder(state, self.pools, self.uplink, self.joining)
         self.pacer = Pacer(state)
         self.admission = Admission(state, self.uplink, self.joining.book, self.pacer)
         self.sealing = DatagramVerifier(state)
@@ -72,7 +74,9 @@ class Kernel:
         self._persist_round = Round(state, lambda: REMEMBER_NS, self._persist)
         self._voter_round = Round(state, lambda: NEVER_NS, self._set_voters)
         self._timers = Scheduler(state)
-        self._timers.add((self.joining, self._persist_round, self._voter_round, self.witness, self.pacer))
+        self._timers.add(
+            (self.joining, self._persist_round, self._voter_round, self.witness, self.pacer, self._founder)
+        )
         self._timers.add((Round(state, lambda: state.settings.cleanup_ns, self._clean),))
         self._features: list[Feature] = []
         self._at_end: list[Callable[[], object]] = []
@@ -110,11 +114,17 @@ class Kernel:
             LeaderChanged: PoolStack.on_leader,
             NodeStateChanged: lambda _, event: self._persist_round.hurry(),
             VotersDue: lambda _, event: self._voter_round.hurry(event.due_ns),
+            NodeIdentified: self._on_identified,
             PositionChanged: lambda stack, _: self.witness.on_engine(stack),
         }
 
+    def _on_identified(self, _: None, event: NodeIdentified) -> None:
+        self._founder.named.on_identified(event.here)
+        self._founder.hurry()
+
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
         self.joining.on_member(stack, event)
+        self._founder.hurry()
         self.witness.on_member(stack)
         self.pacer.on_member(event)
         if not self._remembered.has_peers:
@@ -153,10 +163,12 @@ class Kernel:
         state.incarnation += 1
         settings = state.settings
         lower = state.lower
+        self._founder.prepare()
         if lower is not None:
             self.pools.enter(pool_id(lower, settings.region if lower == "regional" else settings.id), lower)
         if settings.tier == "global" and not state.stands_by:
             self.pools.enter("global", "global")
+        self._founder.start()
         self.joining.start()
         self._persist()
         self._timers.reschedule_all()
@@ -295,6 +307,7 @@ class Kernel:
         """A name has these IP addresses now. If it has none, `error` says why."""
         self.step(now_ns)
         self.joining.on_resolved(host, tuple(addresses), error)
+        self._founder.hurry()
         return self.finish()
 
     def on_address(self, now_ns: int, host: str, doubt: str = "") -> list[Action]:

@@ -61,7 +61,7 @@ LINGER_NS = 500 * NS_PER_MS
 """Time for which such a hub still runs. If another one leaves at the same moment, it must vote on their removal."""
 
 BOOTSTRAP_NS = NS_PER_S
-"""Interval at which a hub that waits for `bootstrap_expect` checks whether its engine has learned the voters."""
+"""Interval at which a member that may not found its pool checks whether its engine has learned the voters."""
 
 DOMAINS_MIN = 3
 """With fewer failure domains, one of them holds half of the votes wherever the voters are."""
@@ -135,7 +135,6 @@ class PoolStack:
         self.absent: dict[NodeId, Member] = {}
         self.roster = Roster(state, tier)
         self._voters_ns = 0  # when they were set last
-        self._has_had_voters = False
         self._domains: dict[NodeId, str] = {}  # of the desired voters
         self._shut_down: set[NodeId] = set()  # hubs, also after their return
         self._admitted: set[NodeId] = set()  # global hubs whose `Hello` came before the engine had voters
@@ -372,7 +371,9 @@ class PoolStack:
         has_moved = member.id in self._domains and self._domains[member.id] != self.state.domain_of(member, self.tier)
         if change.cause == "hello" and change.previous is None and member.tier == "global" and not self.counted():
             self._admitted.add(member.id)
-        may_count = member.id in self._unjoined or (member.status == "failed" and not self.counted())
+        may_count = member.id in self._unjoined or (
+            (member.status == "failed" or member.tier == self.tier) and not self.counted()
+        )
         if change.previous in (None, "left") or member.status == "left" or has_moved or may_count:
             self._review_voters()
         if left_before:
@@ -441,7 +442,6 @@ class PoolStack:
         if self.awaited():
             ids = ()
             self.state.emit(self, VotersDue(self.state.now_ns + BOOTSTRAP_NS))
-        self._has_had_voters = self._has_had_voters or bool(ids)
         domains = self._find_domains(ids)
         if (ids, domains) != (self.voters.ids, self.voters.domains) or not self.voters.epoch:
             self.voters = Voters(self.voters.epoch + 1, ids, domains, tuple(sorted(self._shut_down.intersection(ids))))
@@ -455,7 +455,7 @@ class PoolStack:
         """
         if self.counted() or self.state.is_remembered:
             return set()
-        admitted = self._admitted if self.state.settings.bootstrap_expect <= 1 else set()
+        admitted = set() if self.state.expects_hubs else self._admitted
         silent = (entry.member for entry in self.table if entry.member.status == "failed" and entry.heard_ns < 0)
         return {it.id for it in silent if it.parent is None and (it.tier != self.tier or it.id in admitted)}
 
@@ -498,12 +498,12 @@ class PoolStack:
     def _await_configuration(self, staying: Sequence[NodeId]) -> list[NodeId]:
         """Return the hubs that were shut down before the engine had learned its voters. They may be those voters.
 
-        They stay desired while they still run, so that the engine hears them. With `bootstrap_expect` they stay longer,
+        They stay desired while they still run, so that the engine hears them. If hubs are expected, they stay longer,
         so that a minority does not bootstrap a second pool.
         """
         if self.counted():
             return []
-        now_ns, are_expected = self.state.now_ns, self.tier == "global" and self.state.settings.bootstrap_expect > 1
+        now_ns, are_expected = self.state.now_ns, self.tier == "global" and self.state.expects_hubs
         stopped = [
             entry.member.id
             for entry in map(self.table.get, {*self.voters.ids}.difference(staying, (self.state.id,)))
@@ -530,19 +530,19 @@ class PoolStack:
         voters = self.counted() or self.voters.ids
         return 2 * len({each.id for each in self.table.present()}.intersection(voters)) > len(voters)
 
-    def awaited(self) -> int:
-        """Return how many more global hubs must join before the first decision: `federation.bootstrap_expect`.
+    def awaited(self) -> str:
+        """Return why no member may found this pool yet (`hierarchy/founding.py`), or an empty text.
 
-        It is 0 if the engine knows its voters, from its journal or from other members, or if an external system
-        decides.
+        It is empty if the engine knows its voters, from its journal or from other members.
         """
-        expected = self.state.settings.bootstrap_expect
-        if not expected or self._has_had_voters or self.tier != "global" or self.state.stands_by:
-            return 0
-        if self.consensus.part.companion is not None or self.counted():
-            return 0
-        hubs = sum(entry.member.leads("global") and entry.member.status != "left" for entry in self.table)
-        return max(0, expected - hubs)
+        if self.tier == "local" or self.counted():
+            return ""
+        if self.state.awaits and self.state.settings.tier == self.tier:
+            return self.state.awaits
+        members = (entry.member for entry in self.table if entry.member.status != "left" or entry.member.draining)
+        hubs = [member for member in members if member.leads(self.tier)]
+        waiting = [hub.id for hub in hubs if hub.founding == "waits"] if all(hub.founding for hub in hubs) else []
+        return f"{min(waiting)} waits for other hubs before it founds the pool" if waiting else ""
 
     def is_to_vote(self, member: Member) -> bool:
         """True for members of this home pool that did not leave. The pool's own hub always votes: it returns."""
@@ -601,10 +601,7 @@ class PoolStack:
         """Return why the pool cannot decide, apart from a lack of reachable voters. Empty if it can."""
         if not self.needs_voters():
             return self.trouble() or ""
-        if awaited := self.awaited():
-            expected = self.state.settings.bootstrap_expect
-            return f"it has found {expected - awaited} of the {expected} global hubs of federation.bootstrap_expect"
-        return self._leaderless() or self.engine_failure
+        return self.awaited() or self._leaderless() or self.engine_failure
 
     def _leaderless(self) -> str:
         is_new = self.state.now_ns - self.led_ns <= ELECTION_NS

@@ -14,7 +14,7 @@ from mpreg_client.wire.services import CONTINUED
 from mpreg_core.api.identity import Identity
 from mpreg_core.api.state import Scope
 from mpreg_core.contracts.events import Closed, DecisionSkipped, Event, FrameDropped, NodeStateChanged, Occurrence
-from mpreg_core.contracts.members import GRAVITY, Address, Member, NetworkCoordinates, Speaks
+from mpreg_core.contracts.members import GRAVITY, Address, Founding, Member, NetworkCoordinates, Speaks
 from mpreg_core.errors import UnavailableError, in_words
 from mpreg_core.frames.codec import FrameError, encode_fields
 from mpreg_core.ids import (
@@ -69,6 +69,8 @@ class NodeState:
     - `incarnation`: version of this node's member record. It only grows, by `announce`.
     - `parent`: the hub that serves the node, or did so last.
     - `stands_by`: the node is a standby hub that has not taken over.
+    - `founding`, `awaits`: whether this hub may found the pool that it leads, and why not (`hierarchy/founding.py`).
+    - `expects_hubs`: the first voters of the global pool must include other global hubs.
     - `network`: the Vivaldi coordinates that the node has published.
     - `remembered`: the persistent state of the previous process run.
     - `losses`: journal -> how its files show that it lost records. An engine's entry goes once it has been told.
@@ -122,7 +124,9 @@ class NodeState:
         self.hub_scope = self.remembered.hub_scope
         self.default_scope: Scope = self.chosen_scope() or "federation"
         self.stands_by = settings.stands_by_for is not None
-        self.is_remembered = False
+        self.founding: Founding = ""
+        self.awaits = ""
+        self.expects_hubs = self.is_remembered = False
         self.parent: NodeId | None = None
         self.network: NetworkCoordinates | None = None
         self.phase = "starting"
@@ -254,6 +258,7 @@ class NodeState:
             network=self.network,
             home=self.home_hub,
             stands_by_for=settings.stands_by_for if self.stands_by else None,
+            founding=self.founding,
         )
 
     @staticmethod
@@ -273,6 +278,11 @@ class NodeState:
     def lower(self) -> PoolTier | None:
         """The tier of the pool below, which the node leads."""
         return None if self.stands_by else LOWER_POOL[self.settings.tier]
+
+    @property
+    def led_tier(self) -> PoolTier | None:
+        """The tier of the pool that the node leads. For a global hub, that is the global pool."""
+        return "global" if self.settings.tier == "global" and not self.stands_by else self.lower
 
     @property
     def parent_tier(self) -> Tier | None:

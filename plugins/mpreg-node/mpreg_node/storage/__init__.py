@@ -18,7 +18,8 @@ The write path has two pure layers, which the simulator runs too, and two in thi
 After the sync, the driver calls the node's `on_persisted`, which runs the waiting callbacks. Only then does a reply or
 a vote leave the node.
 
-Recovery runs the other way. `JournalWriter.load` reads each log and cuts off a torn tail. `formats` then migrates a
+Recovery runs the other way. `owner` refuses an identity that would hide stored data.
+`JournalWriter.load` reads each log and cuts off a torn tail. `formats` then migrates a
 directory of an earlier format. The records reach the node in `NodeSettings.records`, and their owner replays them.
 A record that its owner cannot decode stops the start. A log that has lost acknowledged records stops a node that has no
 peers. Any other node gets it in `NodeSettings.losses`, and `kernel/witness.py` takes over.

@@ -5,12 +5,14 @@ All pending records of a journal are written with one sync, in a thread, so the 
 A full or read-only disk leaves the log intact, and the pending records are retried. A failed sync is final, because
 nobody knows what it lost (Rebello et al., ATC 2020). An error stops only the journal that met it.
 
+After each sync, the writer checks that the file is still at its path. So it acknowledges nothing into a directory that
+was removed, or hidden by a late mount.
+
 If too many bytes of a journal are pending, it refuses a record, and then all later ones until a checkpoint. So a log
 never has a gap. A checkpoint is always accepted, because it replaces what is pending.
 """
 
 import errno
-import fcntl
 import os
 import shutil
 import tempfile
@@ -20,7 +22,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from io import FileIO
 from pathlib import Path
-from urllib.parse import quote, unquote
+from urllib.parse import unquote
 
 import anyio.to_thread
 from anyio.abc import TaskStatus
@@ -28,10 +30,12 @@ from anyio.abc import TaskStatus
 from mpreg_core.durable_files import make_folder
 from mpreg_core.errors import StorageError, in_words
 from mpreg_core.limits import JOURNAL_WAITING_BYTES_MAX
-from mpreg_core.sockets import end_of_turn, not_inherited
+from mpreg_core.sockets import end_of_turn
 from mpreg_node.kernel.actions import WriteRecord
 from mpreg_node.kernel.journal import UnreadableRecordError
+from mpreg_node.storage.folders import LOCK, folder_of, is_at, lock
 from mpreg_node.storage.formats import FORMAT, migrate, read_format, write_format
+from mpreg_node.storage.owner import Owner, write_owner
 from mpreg_node.storage.threads import DiskThreads
 from mpreg_node.storage.wal import DamagedLogError, WriteAheadLog
 from mpreg_node.storage.watermark import SUFFIX, Watermark
@@ -54,22 +58,27 @@ Refused = Callable[[str], None]
 """Called with a journal that needs a checkpoint, as soon as its earlier records are written."""
 
 
-def folder_of(journal: str) -> str:
-    """Return the name of a journal's folder in the data directory."""
-    return quote(journal, safe="")
+class DirectoryGoneError(OSError):
+    """The open files are no longer in the data directory, so a restart would not find what is written to them."""
+
+    def __init__(self) -> None:
+        super().__init__(errno.ENOENT, "the data directory or one of its files was removed, or hidden by a mount")
 
 
 def _unusable(place: object, number: int | None) -> StorageError:
     reason = os.strerror(number or errno.EIO)
-    message = f"cannot use the data directory: {reason}; make it writable or set node.data_dir"
+    message = (
+        f"cannot use the data directory: {reason}; make it writable, set node.data_dir, or set node.storage: memory"
+    )
     return StorageError(message, where=str(place))
 
 
 class JournalWriter:
     """Writer of all journals in one data directory. If `folder` is None, records are acknowledged and discarded."""
 
-    def __init__(self, folder: Path | None) -> None:
+    def __init__(self, folder: Path | None, owner: Owner | None = None) -> None:
         self._folder = folder
+        self._owner = owner
         self._logs: dict[str, WriteAheadLog] = {}
         self._waiting: dict[str, list[WriteRecord]] = {}
         self._bytes: Counter[str] = Counter()  # of the pending records, without checkpoints
@@ -131,7 +140,7 @@ class JournalWriter:
             return {}
         try:
             make_folder(self._folder)
-            self._lock = _lock(self._folder)
+            self._lock = lock(self._folder)
             found_format = read_format(self._folder)
             found, damaged = dict[str, tuple[bytes, ...]](), dict[str, DamagedLogError]()
             folders = {path for path in self._folder.iterdir() if path.is_dir()}
@@ -169,6 +178,8 @@ class JournalWriter:
                 self._logs[name].checkpoint(record)
             if found_format < FORMAT:
                 write_format(folder)
+            if self._owner is not None:
+                write_owner(folder, self._owner)
         except OSError as error:
             if error.errno not in FULL:
                 raise
@@ -226,16 +237,24 @@ class JournalWriter:
         """Poll the free disk space, and whether the directory still exists. If the disk hangs, only this task waits."""
         while self._folder is not None:
             try:
-                self.disk_space = await anyio.to_thread.run_sync(
-                    _disk_space, self._folder, self._lock, abandon_on_cancel=True
-                )
-            except FileNotFoundError:  # the open files would take records until the process ends
+                self.disk_space = await anyio.to_thread.run_sync(self._disk_space, self._folder, abandon_on_cancel=True)
+            except DirectoryGoneError as error:
                 for name in sorted(self._logs.keys() - self._lost.keys()):
-                    self._lose(name, OSError(errno.ENOENT, "the data directory or its lock file was removed"))
+                    self._lose(name, error)
             except OSError:
                 pass
             await anyio.sleep(DISK_CHECK_S)
         await anyio.sleep_forever()
+
+    def _disk_space(self, folder: Path) -> tuple[int, int]:
+        """Return the free and total bytes."""
+        self._check_in_place(folder)
+        usage = shutil.disk_usage(folder)
+        return usage.free, usage.total
+
+    def _check_in_place(self, folder: Path) -> None:
+        if self._lock is not None and not is_at(self._lock.fileno(), folder / LOCK):
+            raise DirectoryGoneError
 
     async def close(self) -> None:
         """Write the pending records, and close the logs. Nothing is written after a record that the disk refused."""
@@ -303,6 +322,8 @@ class JournalWriter:
     def _write(self, name: str, records: list[WriteRecord]) -> None:
         assert self._folder is not None
         log = self._logs.get(name)
+        if log is None or records[0].checkpoint:  # they create files
+            self._check_in_place(self._folder)
         if log is None:
             folder = self._folder / folder_of(name)
             log = WriteAheadLog(folder, Watermark(folder))
@@ -314,23 +335,6 @@ class JournalWriter:
             log.append(rest)
         elif not records[0].record:  # the journal has ended
             self._logs.pop(name).remove()
-
-
-def _disk_space(folder: Path, lock: FileIO | None) -> tuple[int, int]:
-    """Return the free and total bytes. Raises `FileNotFoundError` if the folder is not the one that was locked."""
-    if lock is not None and not os.path.samestat(os.fstat(lock.fileno()), (folder / "lock").stat()):
-        raise FileNotFoundError(folder)
-    usage = shutil.disk_usage(folder)
-    return usage.free, usage.total
-
-
-def _lock(folder: Path) -> FileIO:
-    """Hold the folder for this process alone."""
-    file = not_inherited(FileIO(os.open(folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)))
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError as error:
-        file.close()
-        message = "another running node uses this data directory; give each node its own node.data_dir"
-        raise StorageError(message, where=str(folder)) from error
-    return file
+            return
+        if not log.is_in_place():
+            raise DirectoryGoneError

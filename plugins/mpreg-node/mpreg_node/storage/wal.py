@@ -24,6 +24,7 @@ from typing import NamedTuple
 from mpreg_core.durable_files import OWNER_ONLY, make_folder, replacing, sync_file, sync_folder
 from mpreg_core.errors import StorageError
 from mpreg_core.limits import JOURNAL_AHEAD_BYTES, JOURNAL_SEGMENT_BYTES
+from mpreg_node.storage.folders import is_at
 from mpreg_node.storage.watermark import Extent, Watermark
 
 _SEGMENT = re.compile(r"[0-9]{8}(\.base)?\.log")
@@ -56,7 +57,7 @@ class WriteAheadLog:
         self._first = 0  # number of the first segment
         self._earlier = 0  # valid bytes of the segments before the last
         self._number = 0
-        self._file = -1
+        self._file, self._path = -1, folder  # of the last segment
         self._size = 0  # valid bytes of the last segment
         self._allocated = 0  # allocated bytes of the last segment
 
@@ -107,7 +108,7 @@ class WriteAheadLog:
         if segments:
             self._first, self._number = _number(segments[0].name), _number(segments[-1].name)
             self._earlier, self._size = sum(segment.size for segment in segments[:-1]), segments[-1].size
-            self._file = os.open(segments[-1].name, os.O_RDWR)
+            self._file, self._path = os.open(segments[-1].name, os.O_RDWR), segments[-1].name
             self._truncate()
             sync_file(self._file, only_data=True)  # what was read may not be on the disk yet
         return [record for segment in segments for record in segment.records]
@@ -143,6 +144,10 @@ class WriteAheadLog:
         self._first, self._earlier = self._number, 0
         self._note_synced()
         self._live_segments()
+
+    def is_in_place(self) -> bool:
+        """True if the next `open` would find the last segment."""
+        return is_at(self._file, self._path)
 
     def close(self) -> None:
         """Close the files."""
@@ -184,13 +189,14 @@ class WriteAheadLog:
     def _new_segment(self, data: bytes, kind: str) -> None:
         """Create the next segment with these bytes, by a durable rename."""
         number = self._number + 1
+        path = self._folder / f"{number:08d}.{kind}"
         with ExitStack() as on_error:
-            with replacing(self._folder / f"{number:08d}.{kind}", OWNER_ONLY, part=self._part(number)) as part:
+            with replacing(path, OWNER_ONLY, part=self._part(number)) as part:
                 on_error.callback(os.close, file := os.dup(part.fileno()))
                 _write_all(file, data := data + _mark(len(data)))
             on_error.pop_all()
         self._close_segment()
-        self._file, self._number = file, number
+        self._file, self._path, self._number = file, path, number
         self._size = self._allocated = len(data)
 
 

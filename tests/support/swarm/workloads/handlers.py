@@ -68,7 +68,7 @@ class Handlers(Workload):
     async def act(self, host: Host, rng: Random) -> None:
         model = self.models.setdefault((host.name, host.life), rng.choice((Model, NextModel))(self, rng))
         if (chance := rng.random()) < 0.15:
-            serve = partial(host.api.serve_all, type(model), model, name="model", concurrency=model.limit, strict=True)
+            serve = partial(host.api.serve_all, type(model), model, name="model", concurrency=model.limit)
             await self.attempt(rng, serve)
         elif chance < 0.2:
             await self.attempt(rng, partial(host.api.stop_serving_all, Model, name="model"))

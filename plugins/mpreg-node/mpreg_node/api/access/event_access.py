@@ -8,9 +8,9 @@ from mpreg_node.access.enforcement import Access
 from mpreg_node.api.events.ring import INSTANCE_EVENTS, Entry
 
 ABOUT_NODES = frozenset((
-    "ChannelRefused", "JoinRefused", "LeaderChanged", "MemberChanged", "NameConflict", "NodeStateChanged",
-    "ParentChanged", "PoolJoined", "PoolLeft", "RegionContested", "RegionDoubted", "RollbackStarted", "RouteChanged",
-    "SpreadMeasured", "SuccessionChanged", "Verdict",
+    "ChannelRefused", "EngineDiscarded", "JoinRefused", "LeaderChanged", "MemberChanged", "NameConflict",
+    "NodeStateChanged", "ParentChanged", "PoolJoined", "PoolLeft", "RegionContested", "RegionDoubted",
+    "RollbackStarted", "RouteChanged", "SpreadMeasured", "SuccessionChanged", "Verdict",
 ))  # fmt: skip
 """Any role may see these."""
 

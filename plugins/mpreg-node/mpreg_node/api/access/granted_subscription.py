@@ -45,6 +45,6 @@ class GrantedSubscription:
         with self._node.step() as core:
             for part in parts:
                 if part not in self._tokens:
-                    self._tokens[part] = core.messages.subscribe(part, "")
+                    self._tokens[part] = core.messages.subscribe(part, "", acknowledges=True)
             for part in [it for it in self._tokens if it not in parts]:
                 core.messages.unsubscribe(self._tokens.pop(part))

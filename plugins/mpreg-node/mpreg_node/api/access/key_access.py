@@ -145,6 +145,6 @@ def may_list(access: Access, key: str) -> bool:
 
 async def _policy(keys: StateApi, key: str, scope: Scope) -> str | None:
     try:
-        return (await keys.get(key, scope=scope)).policy
+        return (await keys.get(key, scope=scope, consistency="eventual")).policy
     except MpregError:  # the operation reports it
         return None

@@ -138,7 +138,7 @@ class ServiceAccess:
 
     async def _put(self, it: ClientCall) -> Payload:
         call = decode_call(it.request, calls.PutCall)
-        is_decided = call.if_absent or call.if_version is not None or call.consistency == "linearizable"
+        is_decided = call.named_consistency == "linearizable"
         await require_write(
             it.access, self._node.keys, call.key, call.scope, "consensus" if is_decided else call.policy
         )
@@ -160,7 +160,7 @@ class ServiceAccess:
 
     async def _list(self, it: ClientCall) -> Payload:
         call = decode_call(it.request, calls.ListCall)
-        return to_json(client_views.entries(self._node, call, partial(may_list, it.access)))
+        return to_json(await client_views.entries(self._node, call, partial(may_list, it.access)))
 
     async def _watch(self, it: ClientCall) -> Any:
         call = decode_call(it.request, calls.WatchCall)

@@ -16,6 +16,7 @@ from mpreg_core.contracts.events import (
     ClusterTakenOver,
     CoreFailed,
     DecisionSkipped,
+    EngineDiscarded,
     FrameDropped,
     JoinRefused,
     JournalDamaged,
@@ -33,6 +34,7 @@ from mpreg_core.contracts.events import (
     RollbackStarted,
     StorageFailed,
     StrategyFailed,
+    SubscriberStalled,
     SuccessionChanged,
 )
 from mpreg_core.ids import NodeId
@@ -243,6 +245,14 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
     RollbackStarted: lambda pool, event: (
         WARNING,
         f"rolling back keys of {pool}: {event.strategy} has lost their latest writes, as after a restore",
+    ),
+    EngineDiscarded: lambda pool, event: (
+        WARNING,
+        f"joining a pool {pool} that was founded apart: its values stay, and `mpreg doctor` names those that lose",
+    ),
+    SubscriberStalled: lambda pool, event: (
+        WARNING,
+        f"ending a subscriber of {event.topic!r} at {event.client or 'this node'}: it has read nothing for a minute",
     ),
     JournalDamaged: lambda pool, event: (
         ERROR,

@@ -24,6 +24,7 @@ from mpreg_core.api.state import Scope
 from mpreg_core.errors import (
     ConflictError,
     ExistsError,
+    InvalidInputError,
     MpregError,
     NoQuorumError,
     NotFoundError,
@@ -33,19 +34,23 @@ from mpreg_core.ids import NodeId
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.state.restored_keys import RestoredKeys
+from mpreg_node.api.state.watch_catchup import CatchUp, Span
 from mpreg_node.crdt.keys import FullKey
-from mpreg_node.crdt.registers import Decision, FWWRegister, Lease, LWWRegister, holder_of
+from mpreg_node.crdt.registers import Lease, holder_of
 from mpreg_node.crdt.store import ABSENT
 from mpreg_node.crdt.value import decode_value, encode_value
-from mpreg_node.crdt.version import policy_of, version_of
+from mpreg_node.crdt.version import version_of
 from mpreg_node.features.spec import LOCKS
-from mpreg_node.features.state.decisions import DecisionMade
+from mpreg_node.features.state.decisions import TO_CONVERT, DecisionMade
 from mpreg_node.features.state.scopes import STATE_SERVICE
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
 
 TAKE_CONFIRM_S = 3.0
 """Time for the read before a `take`, whose own timeout is only that of its wait for the holder."""
+
+LIST_S = 5.0
+"""Time for the read barrier before a list."""
 
 
 class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -54,7 +59,7 @@ class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     - `verb`: put, take, get, delete or renew.
     - `lease`: for put and take. The calling node made it.
     - `index`: for renew, the decision that granted the key.
-    - `undecided`: `if_version` is the caller's local version, which was written without a decision.
+    - `undecided`: for put. It may replace an eventual key, which was written without a decision.
     - `to_keeper`: the callee has the key's wait queue, as far as the caller knows.
     - `window`: for put, take and delete. If the call misses it, the response is `Late`.
     - `no_echo`: for put. The entry in the response lacks its value if that is the one of the call.
@@ -85,8 +90,14 @@ class LinearizableAccess:
     """Executes or forwards linearizable operations. `feature` returns a plugin's feature, such as `locks`."""
 
     def __init__(
-        self, driver: Driver, commands: Commands, feature: Callable[[str], Any], restored: RestoredKeys
+        self,
+        driver: Driver,
+        commands: Commands,
+        feature: Callable[[str], Any],
+        restored: RestoredKeys,
+        catch_ups: CatchUp,
     ) -> None:
+        self._catch_ups = catch_ups
         self._restored = restored
         self._driver = driver
         self._feature = feature
@@ -108,8 +119,8 @@ class LinearizableAccess:
 
     async def _act(self, call: StateCall, caller: NodeId) -> Any:
         above = self._core.replication.scopes.above(call.scope)
-        if not caller and call.if_version is not None:
-            call.undecided = self._is_undecided(call)
+        if not caller:
+            self._check_kind(call)
         if above is not None:
             ask = partial(self._commands.ask_above, above, STATE_SERVICE)
 
@@ -141,6 +152,19 @@ class LinearizableAccess:
             return self._core.replication.store.revision
         await self._confirm(self._core.replication.scopes.full(call.scope, call.key), call.timeout)
         return self._core.replication.get(call.key, call.scope)
+
+    async def confirm_prefix(self, span: Span) -> None:
+        """Wait until all earlier writes of the keys with a prefix are applied here. Raises `NoQuorumError`."""
+        replication = self._core.replication
+        is_member = replication.scopes.above(span.scope) is None
+        if is_member:
+            await self._driver.perform(lambda core, answer: core.decisions.read(answer, span.scope, ns(LIST_S)))
+            if not replication.restores.is_incomplete(span.full):
+                return
+        proof = await self._catch_ups.shared_round(span)
+        if not (proof.has_restored if is_member else proof.has_decisions):
+            message = f"this node cannot confirm that it has all keys of {span.full.pool}: too few of its hubs respond"
+            raise NoQuorumError(message, where=self._core.state.id, definite=True)
 
     async def _forward(self, call: StateCall, ask: Callable[[StateCall], Awaitable[Any]]) -> Any:
         """Forward a call, so that a large value does not come back in the response."""
@@ -186,6 +210,7 @@ class LinearizableAccess:
             made = await self._commands.decide(
                 call.key, call.value, call.scope, left_s,
                 gone=call.verb == "delete", exactly_next=call.if_version is not None, lease=call.lease,
+                converts=call.undecided,
                 above=after // STAMPS_PER_MS, until=until // STAMPS_PER_MS if until else None,
             )  # fmt: skip
             if made.applied:
@@ -217,8 +242,6 @@ class LinearizableAccess:
         replication = self._core.replication
         full = replication.scopes.full(call.scope, call.key)
         state = replication.store.state(full)
-        if call.undecided and not isinstance(state, Decision):
-            return  # the first decision about the key
         found = version_of(replication.store.payload(full)) if state is not None and state.alive() else ABSENT
         if found == ABSENT and call.verb == "delete":
             replication.get(call.key, call.scope)  # raises that there is none
@@ -226,21 +249,16 @@ class LinearizableAccess:
             return
         if expected == ABSENT:
             raise ExistsError(f"the key exists, with version {found}", where=call.key)
-        if state is not None and found != ABSENT and not isinstance(state, Decision | LWWRegister | FWWRegister):
-            message = (
-                f"the key has the policy {policy_of(state)}, which merges all writes, so a write can have no "
-                "condition; leave out if_version, or delete the key first"
-            )
-            raise ConflictError(message, where=call.key)
+        self._check_kind(call)
         if found != expected:
             now = "there is no key" if found == ABSENT else f"it has {found}"
             message = f"expected version {expected}, but {now}; another write came first: read the key again"
             raise ConflictError(message, where=call.key)
 
-    def _is_undecided(self, call: StateCall) -> bool:
-        """True if this node holds the expected version, which was written without a decision."""
-        full, store = self._core.replication.scopes.full(call.scope, call.key), self._core.replication.store
-        return (
-            isinstance(store.state(full), LWWRegister | FWWRegister)
-            and version_of(store.payload(full)) == call.if_version
-        )
+    def _check_kind(self, call: StateCall) -> None:
+        """Refuse a condition on an eventual key. That is no `ConflictError`, after which callers try again."""
+        replication = self._core.replication
+        full = replication.scopes.full(call.scope, call.key)
+        if call.if_version not in (None, ABSENT) and replication.store.consistency(full) == "eventual":
+            message = f"the key is eventual, so a write can have no condition: leave out if_version, or {TO_CONVERT}"
+            raise InvalidInputError(message, where=call.key)

@@ -1,7 +1,8 @@
 """`node.state`: replicated keys as programs and services use them.
 
 An eventual access is a matter of this node alone. A linearizable one is decided by the pool that the scope means; if
-this node is not in that pool, it forwards the call up the tree. Whatever has a condition is linearizable.
+this node is not in that pool, it forwards the call up the tree. Whatever has a condition is linearizable. A call
+that names no consistency follows the kind of its key.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -12,6 +13,7 @@ import anyio
 import msgspec
 
 from mpreg_client.keys.base import KeyValueBase
+from mpreg_client.keys.quorum_hint import READ, WRITE, add_hint
 from mpreg_client.keys.write_order import WriteOrder
 from mpreg_client.values.typed import typed_entry
 from mpreg_client.wire.arguments import check_choice, check_timeout, explains_wrong_calls
@@ -38,9 +40,10 @@ from mpreg_core.api.state import (
     StateChange,
     StateEntry,
 )
-from mpreg_core.errors import InvalidInputError, NotFoundError
+from mpreg_core.errors import ConflictError, InvalidInputError, MpregError, NotFoundError
 from mpreg_core.ids import PoolId
 from mpreg_core.units import NS_PER_S
+from mpreg_node.access.reserved import POLICY_KEYS
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.state.linearizable import LinearizableAccess, StateCall
 from mpreg_node.api.state.restored_keys import RestoredKeys
@@ -51,6 +54,7 @@ from mpreg_node.crdt.store import ABSENT
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL
 from mpreg_node.features.spec import LOCKS
+from mpreg_node.features.state.lost_values import LOST
 from mpreg_node.kernel.kernel import STILL_NS
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
@@ -76,7 +80,7 @@ class Keys(KeyValueBase, StateApi):
         self.catch_ups = CatchUp(driver, commands)
         self.watchers = Watchers(driver.core.itself, self.catch_ups)
         self.restored = RestoredKeys(driver, self.catch_ups)
-        self.decided = LinearizableAccess(driver, commands, feature, self.restored)
+        self.decided = LinearizableAccess(driver, commands, feature, self.restored, self.catch_ups)
         self._feature = feature
         self._order = WriteOrder(lambda: self._core.state.wall_ms)
         self._waking = anyio.Lock()
@@ -95,14 +99,19 @@ class Keys(KeyValueBase, StateApi):
         policy: PolicyName | None = None,
         if_version: str | None = None,
         if_absent: bool = False,
-        consistency: Consistency = "eventual",
+        consistency: Consistency | None = None,
         timeout: float = 5.0,
         ttl: float | None = None,
         ephemeral: bool = False,
     ) -> StateEntry:
         plain = to_json(value, from_program=True)
         call = PutCall(key, plain, scope, policy, if_version, if_absent, consistency, timeout, ttl, ephemeral)
-        return (await self._put(call))[0]
+        try:
+            return (await self._put(call))[0]
+        except MpregError as error:
+            if call.named_consistency != "eventual" and not call.is_conditional:
+                add_hint(error, WRITE)
+            raise
 
     async def _put(self, call: PutCall) -> tuple[StateEntry, Stamp]:
         """Return the entry, and the stamp of an eventual write that has a window."""
@@ -114,11 +123,11 @@ class Keys(KeyValueBase, StateApi):
         def put(core: NodeCore) -> tuple[StateEntry, Stamp]:
             return core.writes.put(key, call.value, scope, policy, call.ttl, call.ephemeral, call.window)
 
-        is_conditional = call.if_absent or call.if_version is not None
-        if not (is_conditional or call.consistency == "linearizable" or policy == "consensus"):
+        named, replication = call.named_consistency, self._core.replication
+        if (named or replication.consistency_of(key, scope, is_ephemeral=call.ephemeral)) == "eventual":
             return await self._commands.write(STATE_JOURNAL, put, call.timeout)
         if policy not in (None, "consensus"):
-            what = "a write with a condition" if is_conditional else "a linearizable write"
+            what = "a write with a condition" if call.is_conditional else "a linearizable write"
             raise InvalidInputError(f"{what} needs the policy consensus, got {policy}: leave out the policy", where=key)
         asked_ns, lease, locks = 0, None, None
         if call.ttl is not None or call.ephemeral:
@@ -127,10 +136,28 @@ class Keys(KeyValueBase, StateApi):
             locks = self._feature(LOCKS)
         expected = ABSENT if call.if_absent else call.if_version
         write = StateCall("put", key, scope, call.timeout, call.value, expected, lease, window=call.window)
-        decided: StateEntry = msgspec.convert(await self._decide(write), StateEntry)
+        write.undecided = not call.is_conditional and (policy == "consensus" or self._was_deleted_here(key, scope))
+        try:
+            decided: StateEntry = msgspec.convert(await self._decide(write), StateEntry)
+        except ConflictError:
+            if named is None and await self._proves_eventual(key, scope):
+                return await self._commands.write(STATE_JOURNAL, put, call.timeout)
+            raise
         if locks is not None:
             locks.hold(decided, lease, asked_ns)
         return decided, 0
+
+    def _was_deleted_here(self, key: str, scope: Scope) -> bool:
+        """True if this node has the tombstone of an eventual key, which the deciding pool may still lack."""
+        full, store = self._core.replication.scopes.full(scope, key), self._core.replication.store
+        return store.consistency(full) is None and bool(store.payload(full))
+
+    async def _proves_eventual(self, key: str, scope: Scope) -> bool:
+        """Fetch a key of which this node knows no kind, because the deciding pool has refused a write of it."""
+        full, store = self._core.replication.scopes.full(scope, key), self._core.replication.store
+        if store.consistency(full) is None:
+            await self.catch_ups.gather(Span(scope, full.domain, key, is_prefix=False))
+        return store.consistency(full) == "eventual"
 
     async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = DEFAULT_SCOPE) -> StateEntry:
         return (await self._take(TakeCall(key, value, ttl, wait, scope)))[0]
@@ -181,13 +208,23 @@ class Keys(KeyValueBase, StateApi):
     def _scope(self, scope: Scope) -> Scope:
         return self._core.state.default_scope if scope is DEFAULT_SCOPE else scope
 
-    async def find(self, key: str, scope: Scope, consistency: Consistency, timeout: float) -> StateEntry:
+    async def find(self, key: str, scope: Scope, consistency: Consistency | None, timeout: float) -> StateEntry:
         if scope is DEFAULT_SCOPE:
             scope = self._core.state.default_scope
-        if consistency == "eventual":
+        if (consistency or self._core.replication.consistency_of(key, scope)) == "eventual":
             return self._here(key, scope)
-        check_choice("consistency", consistency, _CONSISTENCIES)
-        return msgspec.convert(await self.decided.act(StateCall("get", key, scope, timeout)), StateEntry)
+        _check_condition(None, consistency)
+        entry = msgspec.convert(await self.decided.act(StateCall("get", key, scope, timeout)), StateEntry)
+        return self._here(key, scope) if entry.policy != "consensus" and self._was_deleted_here(key, scope) else entry
+
+    async def confirm(self, prefix: str, scope: Scope | None, consistency: Consistency | None) -> None:
+        _check_condition(None, consistency)
+        if consistency == "eventual" or (consistency is None and prefix.startswith((*POLICY_KEYS, LOST))):
+            return
+        replication = self._core.replication
+        others = () if scope else replication.scopes_with_decisions(prefix)
+        for each in sorted({scope or self.default_scope, *others}):
+            await self.decided.confirm_prefix(Span(each, replication.scopes.domain(each), prefix, is_prefix=True))
 
     def _here(self, key: str, scope: Scope) -> StateEntry:
         """Return the local entry. The entry, or the `NotFoundError`, has a note if the scope's pool is unreachable."""
@@ -204,20 +241,27 @@ class Keys(KeyValueBase, StateApi):
         *,
         scope: Scope = DEFAULT_SCOPE,
         if_version: str | None = None,
-        consistency: Consistency = "eventual",
+        consistency: Consistency | None = None,
     ) -> int:
         return (await self._delete(DeleteCall(key, scope, if_version, consistency)))[0]
 
     async def _delete(self, call: DeleteCall) -> tuple[int, Stamp]:
         key, scope = call.key, self._scope(call.scope)
         _check_condition(call.if_version, call.consistency)
-        is_eventual = call.consistency == "eventual" and call.if_version is None
-        if is_eventual and self._here(key, scope).policy != "consensus":
-            return await self._commands.write(
-                STATE_JOURNAL, lambda core: core.writes.delete(key, scope, call.window), DELETE_S
-            )
-        write = StateCall("delete", key, scope, DELETE_S, if_version=call.if_version, window=call.window)
-        return msgspec.convert(await self._decide(write), int), 0
+        replication = self._core.replication
+        consistency = call.consistency or replication.consistency_of(key, scope)
+        if consistency != "eventual" or call.if_version is not None or self._here(key, scope).policy == "consensus":
+            write = StateCall("delete", key, scope, DELETE_S, if_version=call.if_version, window=call.window)
+            try:
+                return msgspec.convert(await self._decide(write), int), 0
+            except ConflictError:
+                if call.consistency or call.if_version is not None:
+                    raise
+                if not (self._was_deleted_here(key, scope) or await self._proves_eventual(key, scope)):
+                    raise
+        return await self._commands.write(
+            STATE_JOURNAL, lambda core: core.writes.delete(key, scope, call.window), DELETE_S
+        )
 
     async def renew(self, key: str, index: int, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 3.0) -> None:
         if scope is DEFAULT_SCOPE:
@@ -241,8 +285,18 @@ class Keys(KeyValueBase, StateApi):
         return [typed_entry(entry, kind) for entry in found], revision
 
     async def scan[T = Any](
-        self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
+        self,
+        prefix: str = "",
+        kind: TypeForm[T] = ANYTHING,
+        *,
+        scope: Scope | None = None,
+        consistency: Consistency | None = None,
     ) -> Sequence[StateEntry[T]]:
+        try:
+            await self.confirm(prefix, scope, consistency)
+        except MpregError as error:
+            add_hint(error, READ)
+            raise
         return self.list(prefix, kind, scope=scope)[0]
 
     def iterate(
@@ -277,8 +331,9 @@ class Keys(KeyValueBase, StateApi):
         return self._core.replication.scopes.full(scope).pool
 
 
-def _check_condition(if_version: str | None, consistency: Consistency, *, if_absent: bool = False) -> None:
-    check_choice("consistency", consistency, _CONSISTENCIES)
+def _check_condition(if_version: str | None, consistency: Consistency | None, *, if_absent: bool = False) -> None:
+    if consistency is not None:
+        check_choice("consistency", consistency, _CONSISTENCIES)
     if if_version == "":
         message = "expected the version of an entry, got an empty one; to create a key if there is none: if_absent"
         raise InvalidInputError(message, where="if_version")

@@ -20,6 +20,7 @@ from mpreg_client.wire.frames import (
     ClientHello,
     ClientRequest,
     ClientWelcome,
+    Delivery,
     Done,
     FindShortcut,
     Handled,
@@ -37,7 +38,14 @@ from mpreg_client.wire.frames import (
 from mpreg_client.wire.outcomes import FULL, INSTANCE_LOST, Ending
 from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.access import ANYBODY
-from mpreg_core.contracts.events import AccessRefused, Actor, NodeStateChanged, Published, ServingChanged
+from mpreg_core.contracts.events import (
+    AccessRefused,
+    Actor,
+    NodeStateChanged,
+    Published,
+    ServingChanged,
+    SubscriberStalled,
+)
 from mpreg_core.errors import (
     ForbiddenError,
     InvalidInputError,
@@ -129,7 +137,7 @@ class Clients(Feature):
         self._hellos: dict[Endpoint, tuple[str, ClientHello, str]] = {}  # name, hello and ticket, while a plugin works
         self._checked_digest: str | None = None  # of the revocations that all sessions have passed
         self._checked_offset_ns = state.wall_offset_ns
-        self.timed = (self._checks, self._round)
+        self.timed = (self._checks, self._round, self.subscriptions)
         self._handlers: dict[type[Struct], Callable[[ClientSession, Any], None]] = {
             Offer: self._on_offer,
             Publish: self.subscriptions.on_publish,
@@ -149,6 +157,7 @@ class Clients(Feature):
         }
         self.events = {
             Published: lambda _, event: self.subscriptions.on_published(event),
+            SubscriberStalled: lambda _, event: self.subscriptions.on_stalled(event),
             NodeStateChanged: lambda _, event: self.dismiss() if event.state == "draining" else None,
         }
 
@@ -250,7 +259,7 @@ class Clients(Feature):
         session = self.sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew, access=access)
         if identity.expires_ms:
             self._note_arrival(identity)
-        session.caller = hello.home, name
+        session.caller, session.acknowledges = (hello.home, name), hello.acknowledges
         apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
         self._schedule_check(session)
@@ -416,6 +425,8 @@ class Clients(Feature):
             self._refused(message.call, to, FULL.code, why or "the send buffer of the client that serves it is full")
         elif isinstance(message, Answer) and message.payload and not why:
             send_to_client(self._state, to, no_room("", self._state.id).answer(message.number))
+        elif isinstance(message, Delivery) and not why:
+            self.subscriptions.on_unsent(to, message)
 
     def _check_changes(self) -> None:
         """Check all sessions if the revocations or the wall clock have changed."""

@@ -2,14 +2,17 @@
 
 from collections.abc import Mapping
 from functools import lru_cache
+from itertools import accumulate
+
+from msgspec import structs
 
 from mpreg_client.messages.trie import TopicTrie
-from mpreg_client.wire.frames import Delivery, Done, Publish, QueueDelivery, Subscribe, Took
-from mpreg_core.contracts.events import Published
+from mpreg_client.wire.frames import Delivery, Done, Publish, QueueDelivery, Stalled, Subscribe, Took
+from mpreg_core.contracts.events import Published, SubscriberStalled
 from mpreg_core.errors import MpregError, OverloadedError
 from mpreg_core.limits import CLIENT_SUBSCRIPTIONS_MAX
 from mpreg_core.names import Endpoint
-from mpreg_core.units import NS_PER_MS
+from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.features.clients.access import is_granted
 from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.messages.fanout import TOPICS_REMEMBERED_MAX
@@ -18,9 +21,13 @@ from mpreg_node.features.messages.records import TookCustody
 from mpreg_node.features.messages.store_and_forward import CLIENT
 from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
+
+RESEND_NS, RESEND_BYTES = 100 * NS_PER_MS, 2 * 1024 * 1024
+"""Pace of the messages that are sent again."""
 
 
-class ClientMessages:
+class ClientMessages(Timer):
     """The subscriptions of the clients in `sessions`."""
 
     def __init__(self, state: NodeState, messages: Messages, sessions: Mapping[Endpoint, ClientSession]) -> None:
@@ -29,11 +36,14 @@ class ClientMessages:
         self._sessions = sessions
         self._in_groups: dict[int, tuple[Endpoint, str]] = {}  # token -> who, and the queue's name
         self._plain: TopicTrie[dict[Endpoint, None]] = TopicTrie()  # who subscribed outside of queue groups
+        self._unsent: dict[Endpoint, list[Delivery]] = {}
         self._receivers = lru_cache(TOPICS_REMEMBERED_MAX)(self._wanting)
 
     def retire(self, session: ClientSession) -> None:
         """Send a client no more messages."""
         is_in_groups = any(queue for _, queue in session.wants)
+        for token, _ in session.subscribed.values():
+            self._messages.custody.keep_for_return(token)
         for pattern, queue in list(session.wants):
             self._unsubscribe(session, pattern, queue)
         self._receivers.cache_clear()
@@ -41,8 +51,35 @@ class ClientMessages:
             self._messages.custody.on_gone(str(session.source))
 
     def on_took(self, session: ClientSession, took: Took) -> None:
-        """Handle a client's acknowledgement of a queue group's message."""
-        self._messages.custody.on_taken(str(session.source), TookCustody(CLIENT, took.id, took.queue))
+        """Handle a client's acknowledgement of a message."""
+        if took.queue:
+            self._messages.custody.on_taken(str(session.source), TookCustody(CLIENT, took.id, took.queue))
+        else:
+            self._messages.custody.backlogs.acknowledge((took.id, ""), str(session.source))
+
+    def on_stalled(self, event: SubscriberStalled) -> None:
+        """Tell a client that its subscription ends."""
+        for source in self._sessions:
+            if str(source) == event.client:
+                send_to_client(self._state, source, Stalled(event.topic))
+
+    def on_unsent(self, to: Endpoint, delivery: Delivery) -> None:
+        """Send an at-least-once message again later, because the client's connection had no room for it."""
+        if delivery.to_acknowledge:
+            self._unsent.setdefault(to, []).append(delivery)
+            self.due_ns = min(self.due_ns, self._state.now_ns + RESEND_NS)
+
+    def on_deadline(self) -> None:
+        """Send the oldest of those messages to each client."""
+        backlogs, unsent, self._unsent = self._messages.custody.backlogs, self._unsent, {}
+        for source, deliveries in unsent.items():
+            awaited = [each for each in deliveries if backlogs.is_awaited((each.id, ""), str(source))]
+            count = 1 + sum(size < RESEND_BYTES for size in accumulate(len(each.payload) for each in awaited))
+            for delivery in awaited[:count]:
+                send_to_client(self._state, source, delivery)
+            if awaited[count:]:
+                self._unsent[source] = awaited[count:]
+        self.due_ns = self._state.now_ns + RESEND_NS if self._unsent else NEVER_NS
 
     def on_publish(self, session: ClientSession, publish: Publish) -> None:
         """Publish for a client. The response follows once the message is sent, or durable if it is at-least-once."""
@@ -58,11 +95,12 @@ class ClientMessages:
                 done = Done(number, id=outcome.id, receivers=outcome.receivers)
             send_to_client(self._state, session.source, done)
 
-        if publish.at_least_once:
+        if publish.at_least_once or self._messages.is_bound(topic):
             self._messages.publish_to_receivers(
                 topic,
                 payload,
                 on_result,
+                at_least_once=publish.at_least_once,
                 allow_no_receivers=publish.allow_no_receivers,
                 wait_ns=publish.wait_ms * NS_PER_MS,
                 publisher=session.publisher,
@@ -144,7 +182,7 @@ class ClientMessages:
             if len(session.subscribed) >= CLIENT_SUBSCRIPTIONS_MAX:
                 why = "a wildcard counts once for each grant that it overlaps: use a narrower pattern, or wider grants"
                 raise OverloadedError(f"a client may have at most {CLIENT_SUBSCRIPTIONS_MAX} subscriptions; {why}")
-            token = self._messages.subscribe(part, queue, client=str(session.source))
+            token = self._messages.subscribe(part, queue, client=str(session.source), acknowledges=session.acknowledges)
             if queue:
                 self._in_groups[token] = (session.source, queue)
             else:
@@ -184,4 +222,5 @@ class ClientMessages:
                 )
                 receivers = tuple(each for each in receivers if each != source)
         if receivers:
+            delivery = structs.replace(delivery, to_acknowledge=True) if event.at_least_once else delivery
             send_to_client(self._state, receivers, delivery)

@@ -7,6 +7,7 @@ A put is plain if it waits for nothing but this node's disk or engine. All other
 (`api/state/state.py`), which also says what is wrong with an invalid or forbidden one.
 """
 
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -70,13 +71,13 @@ class ClientPuts(Feature, Timer):
         except DECODE_ERRORS:
             self._requests.dispatcher.invoke(pending)
             return
-        if call.window is None or not self._is_plain(pending, call):
+        if call.window is None or (execute := self._executor(pending, call)) is None:
             self._hand_on(pending, call.key)
         elif self._at_handler and self._requests.is_open(self._at_handler.get(call.key, "")):
             self._requests.dispatcher.invoke(pending)
         else:
             try:
-                (self._apply if call.consistency == "eventual" else self._propose)(pending.id, call, call.window)
+                execute(pending.id, call, call.window)
             except (LateWriteError, MpregError) as error:
                 self._fail(pending.id, error)
 
@@ -90,19 +91,21 @@ class ClientPuts(Feature, Timer):
         else:
             self._hand_on(pending, key)
 
-    def _is_plain(self, pending: PendingRequest, call: PutCall) -> bool:
-        session, scopes = pending.client, self._replication.scopes
-        if not isinstance(session, ClientSession) or call.if_absent or call.if_version is not None:
-            return False
+    def _executor(self, pending: PendingRequest, call: PutCall) -> Callable[[str, PutCall, Window], None] | None:
+        """Return the method that executes a plain put, or None for any other."""
+        session, replication = pending.client, self._replication
+        if not isinstance(session, ClientSession) or call.is_conditional or call.policy == "consensus":
+            return None
         try:
             if not session.may_ask_until_ns and not self._is_granted(session, call):
-                return False
-            if call.consistency == "eventual":
-                return call.policy != "consensus"
-            has_lease = call.ttl is not None or call.ephemeral
-            return call.policy in (None, "consensus") and not has_lease and scopes.above(call.scope) is None
+                return None
+            named = call.named_consistency
+            if (named or replication.consistency_of(call.key, call.scope, is_ephemeral=call.ephemeral)) == "eventual":
+                return self._apply
+            has_options = call.ttl is not None or call.ephemeral or call.policy is not None
+            return None if has_options or replication.scopes.above(call.scope) is not None else self._propose
         except MpregError:  # of the scope
-            return False
+            return None
 
     def _is_granted(self, session: ClientSession, call: PutCall) -> bool:
         """True if the caller may write the key and read the result. Counters have grants of their own."""

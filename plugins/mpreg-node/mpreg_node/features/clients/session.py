@@ -33,6 +33,8 @@ class ClientSession:
     principal: Principal | None = None
     """That of `access`, kept for the path of a request."""
     is_closed: bool = False
+    acknowledges: bool = False
+    """It says when its program has read an at-least-once message."""
     caller: tuple[str, str] = ("", "")
     """Its own hub, if this connection is a shortcut, and its name."""
     requests: dict[int, str] = field(default_factory=dict)  # number -> the request's id

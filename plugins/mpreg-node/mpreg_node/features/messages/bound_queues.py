@@ -14,7 +14,6 @@ from msgspec import Struct, msgpack
 from mpreg_client.messages.trie import TopicTrie
 from mpreg_core.errors import MpregError, OverloadedError
 from mpreg_core.ids import PoolId
-from mpreg_core.limits import CUSTODY_S_MAX
 from mpreg_core.names import Name
 from mpreg_core.units import NS_PER_S
 from mpreg_node.features.messages.propagation import Propagation
@@ -32,6 +31,9 @@ STALLED_NS = 15 * NS_PER_S
 
 UNBOUND_NS = 30 * NS_PER_S
 """Time for which messages outlast their binding, whose key may be missing only during a restore."""
+
+UNBOUND_KEPT_NS = 600 * NS_PER_S
+"""Time for which the end of a binding is remembered, for messages that are still on their way."""
 
 NAMED_MAX = 3
 
@@ -128,7 +130,7 @@ class BoundQueues:
         self._propagation.on_local(binding.pattern, binding.group)
 
     def clean(self) -> None:
-        since_ns = self._state.now_ns - CUSTODY_S_MAX * NS_PER_S
+        since_ns = self._state.now_ns - UNBOUND_KEPT_NS
         self._unbound_ns = {group: at_ns for group, at_ns in self._unbound_ns.items() if at_ns > since_ns}
         self._errors = {group: why for group, why in self._errors.items() if group not in self._unbound_ns}
         for key, binding in self.by_key.items():

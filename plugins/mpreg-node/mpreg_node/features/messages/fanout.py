@@ -45,12 +45,12 @@ class Fanout:
         self.wanting = lru_cache(TOPICS_REMEMBERED_MAX)(self._wanting)
         self._known = lru_cache(TOPICS_REMEMBERED_MAX)(self._count_known)
 
-    def subscribe(self, pattern: str, queue: str = "", client: str = "") -> int:
+    def subscribe(self, pattern: str, queue: str = "", client: str = "", *, acknowledges: bool = False) -> int:
         """Add a local subscriber, perhaps to the queue group `queue`, and return its token. Raises `MpregError`."""
         if queue.startswith(BINDINGS):
             raise InvalidInputError(f"expected a queue group that does not begin with {BINDINGS}, got {queue!r:.80}")
         try:
-            token = self.local.add(pattern, queue, client)
+            token = self.local.add(pattern, queue, client, acknowledges=acknowledges)
         except OverloadedError:  # a client that renews its subscriptions here waits for no answer
             self._state.exceeded("SUBSCRIPTIONS_MAX")
             raise
@@ -144,7 +144,7 @@ class Fanout:
         share = GroupAssignment({}, {})
         behind = self._behind(stacks, topic, is_present, but)
         for queue in sorted(self.local.queues(topic).union(behind).difference(served)):
-            if queue.startswith(BINDINGS):  # a bound queue gets no at-most-once message
+            if queue.startswith(BINDINGS):  # the message's first node has spooled it for that queue
                 continue
             token = self.local.choose(queue, topic)
             if token is not None:
@@ -169,12 +169,8 @@ class Fanout:
         gateway = self.propagation.gateway
         return (stacks[0], gateway.id) if stacks and gateway is not None else None
 
-    def give(self, record: MessageRecord, group: str) -> str | None:
-        """Deliver a message to the next local member of a queue group, in round-robin order.
-
-        Return the client that must acknowledge it, an empty string for an in-process member, or None if there is no
-        member.
-        """
+    def give(self, record: MessageRecord, group: str) -> int | None:
+        """Deliver a message to the next local member of a queue group, in turn. Return its token, if there is one."""
         token = self.local.choose(group, record.topic)
         if token is None:
             return None
@@ -187,6 +183,7 @@ class Fanout:
             plain=False,
             identity=record.identity,
             headers=record.headers,
+            at_least_once=True,
         )
         self._state.emit(None, event)
-        return self.local.client(token)
+        return token

@@ -11,18 +11,21 @@ leaves of the pool.
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
+from msgspec import structs
+
 from mpreg_client.wire.payload import is_payload
 from mpreg_core.api.headers import decode_headers
 from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.events import MemberChanged, NodeStateChanged, Published
 from mpreg_core.contracts.gossip import Item
-from mpreg_core.errors import InvalidInputError, OverloadedError, PayloadTooLargeError
+from mpreg_core.errors import InvalidInputError, PayloadTooLargeError
 from mpreg_core.ids import NodeId
-from mpreg_core.limits import MESSAGE_BYTES_MAX, UNCLAIMED_S_MAX
+from mpreg_core.limits import MESSAGE_BYTES_MAX, REQUEST_TIMEOUT_S_MAX, UNCLAIMED_S_MAX
 from mpreg_core.names import is_topic
 from mpreg_core.units import NS_PER_S
 from mpreg_node.features.messages.bound_queues import BINDINGS
 from mpreg_node.features.messages.fanout import Fanout, GroupAssignment
+from mpreg_node.features.messages.publishers import WaitingPublishers
 from mpreg_node.features.messages.queries import ReceiverLeases
 from mpreg_node.features.messages.records import (
     MESSAGE,
@@ -65,12 +68,20 @@ class Messages(Feature):
     def __init__(self, state: NodeState, tables: Tables, pacer: Pacer) -> None:
         self._state = state
         self.fanout = Fanout(state, tables, on_announced=self._on_interests)
-        self.subscribe, self.unsubscribe = self.fanout.subscribe, self.fanout.unsubscribe
+        self.subscribe = self.fanout.subscribe
         self.custody = StoreAndForward(state, self.fanout, pacer)
-        self._unclaimed = UnclaimedMessages(state, self.fanout, self._publish_durably)
+        self._unclaimed = UnclaimedMessages(state, self.fanout, self._publish_when_room)
+        self._publishers = WaitingPublishers(state, self.fanout, self.custody)
         self._leases = ReceiverLeases(state, self.fanout.answer)
         recovery = InterestRecovery(state, self.fanout.propagation.table, pacer)
-        self.timed = (self.custody.due, self._unclaimed, self._leases, recovery)
+        self.timed = (
+            self.custody.due,
+            self._unclaimed,
+            self._leases,
+            recovery,
+            self._publishers,
+            self.custody.backlogs,
+        )
         self.events = {
             MemberChanged: recovery.on_member,
             NodeStateChanged: lambda _, event: self.custody.on_draining() if event.state == "draining" else None,
@@ -95,7 +106,20 @@ class Messages(Feature):
     def problems(self) -> Sequence[Problem]:
         return list(self.fanout.bound.problems(self.custody.kept))
 
+    def unsubscribe(self, token: int) -> None:
+        """Remove a subscriber, with its backlog."""
+        self.custody.backlogs.release(token)
+        self.fanout.unsubscribe(token)
+
+    def on_read(self, message_id: str, group: str = "") -> None:
+        """Note that the subscribers in this process have read an at-least-once message, or a member of a group has."""
+        self.custody.backlogs.acknowledge((message_id, group), "")
+
     # publishing
+
+    def is_bound(self, topic: str) -> bool:
+        """True if a queue is bound to a topic. Each message on it must then go through `publish_to_receivers`."""
+        return bool(self.fanout.bound.matching(topic))
 
     def publish(self, topic: str, payload: bytes, identity: Principal | None = None, headers: bytes = b"") -> str:
         """Publish a message at most once to all subscribers in the federation, and return its id.
@@ -112,6 +136,7 @@ class Messages(Feature):
         payload: bytes,
         done: PublishCallback,
         *,
+        at_least_once: bool = True,
         allow_no_receivers: bool = False,
         wait_ns: int = WAIT_NS,
         publisher: str = "",
@@ -120,14 +145,20 @@ class Messages(Feature):
     ) -> None:
         """Publish at least once, and call `done` with the number of receivers once the message is durable.
 
-        If nobody subscribes within `wait_ns`, at most `WAIT_NS`, that is a `NoReceiversError`, unless it is allowed; if
-        too many messages wait here, an `OverloadedError`. Raises as `publish` does. `publisher` is the client that
-        publishes: it may take only a part of the room.
+        Unless it is `at_least_once`, only the bound queues get it so, and all other receivers at most once.
+
+        If nobody subscribes within `wait_ns`, at most `WAIT_NS`, that is a `NoReceiversError`, unless it is allowed. If
+        the spool has no room within `wait_ns`, it is an `OverloadedError`. Raises as `publish` does. `publisher` is the
+        client that publishes: it may take only a part of the room.
         """
-        record, now_ns = self._record(topic, payload, identity, headers, at_least_once=True), self._state.now_ns
-        held = HeldMessage(record, now_ns, now_ns + min(wait_ns, WAIT_NS), done, publisher, allow_no_receivers)
-        if not self._refuse_if_full(held):
+        record = self._record(topic, payload, identity, headers, at_least_once=at_least_once)
+        now_ns, wait_ns = self._state.now_ns, min(wait_ns, int(REQUEST_TIMEOUT_S_MAX * NS_PER_S))
+        until_ns = now_ns + min(wait_ns, WAIT_NS)
+        held = HeldMessage(record, now_ns, until_ns, done, publisher, allow_no_receivers, now_ns + wait_ns)
+        if at_least_once:
             self._unclaimed.add(held)
+        else:
+            self._publishers.when_room(held, partial(self._publish_to_queues, held))
 
     def _record(
         self, topic: str, payload: bytes, identity: Principal | None, headers: bytes, *, at_least_once: bool
@@ -141,24 +172,17 @@ class Messages(Feature):
         decode_headers(headers)  # raises for an invalid block
         return MessageRecord(self._state.new_id(), topic, payload, self._state.id, at_least_once, identity, headers)
 
-    def _refuse_if_full(self, held: HeldMessage) -> bool:
-        size = held.record.size
-        if not self.custody.has_room(size, held.publisher):
-            why = f"the store-and-forward buffer of this node is full: {len(self.custody)} messages are unacknowledged"
-        elif not all(self.custody.has_room(size, group) for group in self.fanout.bound.matching(held.record.topic)):
-            why = (
-                f"too many messages wait at this node for a queue that is bound to {held.record.topic!r}; retry later, "
-                "or see `mpreg doctor`"
-            )
-        else:
-            return False
-        held.done(OverloadedError(why, where=self._state.id))
-        return True
+    def _publish_to_queues(self, held: HeldMessage) -> None:
+        record, wall_ms = held.record, self._state.wall_ms
+        self._forward(record, message_item(record, wall_ms), None)
+        self.custody.take_for_queues(structs.replace(record, at_least_once=True), wall_ms)
+        self._publishers.confirm(held, Taken(record.id, None))
+
+    def _publish_when_room(self, held: HeldMessage, receivers: int | None) -> None:
+        self._publishers.when_room(held, partial(self._publish_durably, held, receivers))
 
     def _publish_durably(self, held: HeldMessage, receivers: int | None) -> None:
         """Send a message of this node that is to arrive at least once. Unknown `receivers` count as one: the hub."""
-        if self._refuse_if_full(held):
-            return
         record = held.record
         taken = Taken(record.id, 1 if receivers is None else receivers)
         item = message_item(record, self._state.wall_ms)
@@ -166,7 +190,7 @@ class Messages(Feature):
         self._deliver_locally(None, record, ())
         is_unconfirmed = receivers is None and not held.allow_no_receivers
         self.custody.take(record, item.born_ms, publisher=held.publisher, is_unconfirmed=is_unconfirmed)
-        self.custody.journaled.when_durable(lambda: held.done(taken))
+        self._publishers.confirm(held, taken)
 
     def _on_interests(self) -> None:
         self._unclaimed.on_changed()
@@ -205,7 +229,7 @@ class Messages(Feature):
         if deliver.group and deliver.group.startswith(BINDINGS):
             self._take_for_queue(source, record, deliver, acknowledge)
             return
-        if not self.custody.has_room(record.size):
+        if not self.custody.has_room(record):
             return
         if deliver.group:
             if not self.custody.take_for_group(record, source, deliver):
@@ -272,6 +296,7 @@ class Messages(Feature):
             tuple(sorted(chosen)),
             identity=record.identity,
             headers=record.headers,
+            at_least_once=record.at_least_once,
         )
         self._state.emit(source_pool, event)
 

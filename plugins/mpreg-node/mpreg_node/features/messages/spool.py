@@ -17,7 +17,8 @@ type Key = tuple[str, str]
 class SpooledMessage(Struct, frozen=True, array_like=True, tag=1):
     """A stored message for one queue group, or for the plain subscribers if `group` is empty.
 
-    `came` is its source pool. `served` are the groups that other nodes deliver to.
+    `came` is its source pool. `served` are the groups that other nodes deliver to. `awaited` are the next hops that
+    were absent, which a restarted node would not know. `expires_ms` is not read.
     """
 
     record: MessageRecord
@@ -26,6 +27,7 @@ class SpooledMessage(Struct, frozen=True, array_like=True, tag=1):
     group: str = ""
     came: PoolId = ""
     served: tuple[str, ...] = ()
+    awaited: tuple[tuple[PoolId, NodeId], ...] = ()
 
     @property
     def key(self) -> Key:
@@ -39,14 +41,29 @@ class Released(Struct, frozen=True, array_like=True, tag=2):
     group: str
 
 
-class PublisherUsage(Struct, frozen=True, gc=False):
-    """Spool capacity that one publisher uses."""
+class Share(Struct, frozen=True, gc=False):
+    """Spool capacity that one account uses."""
 
     messages: int = 0
     bytes: int = 0
 
 
-NOTHING = PublisherUsage()
+NOTHING = Share()
+
+type Account = tuple[str, int]
+"""A name, and the multiple of the free capacity that its messages may use."""
+
+
+def accounts_of(record: MessageRecord, publisher: str, queue: str = "") -> tuple[Account, ...]:
+    """Return the accounts of a message, or of its entry for a bound `queue`.
+
+    A topic may use half of the spool. All topics with one first word may use four fifths, and so may one client.
+    """
+    if queue:
+        return ((queue, 1),)
+    of_topic = (record.topic, 1), (record.topic.partition(".")[0], 4)
+    return (*of_topic, (f" {publisher}", 4)) if publisher else of_topic
+
 
 _changes = msgpack.Decoder(list[SpooledMessage | Released])
 
@@ -68,22 +85,20 @@ class SpoolEntry(Struct):
     size: int = 0
     """Bytes counted against the spool's bound."""
     publisher: str = ""
-    """The publishing client, as `Session.publisher` names it. Empty for nodes and after a restart.
-
-    For a bound queue it is the group, so that a full queue blocks no other topic.
-    """
+    """The publishing client, as `Session.publisher` names it. Empty for nodes and after a restart."""
+    accounts: tuple[Account, ...] = ()
+    """Those that it counts for. It has none while only absent receivers want it: it can make room at any time."""
     is_unconfirmed: bool = False
     """True if a leaf accepted the message without knowing a receiver, and none has been found since."""
     since_ns: int = 0
-    """When this process got the message; from the journal if `is_restored`."""
-    is_restored: bool = False
+    """When this process got the message."""
 
 
 class Spool:
     """Spooled messages, oldest first. `unsaved` are those that changed since the last journal record.
 
-    A client may use only as much capacity as it leaves free, as in `features/requests/lifecycle/admission.py`.
-    Otherwise a publisher to a stalled queue group would block all others.
+    Each account is limited by the capacity that is left free, as in `features/requests/lifecycle/admission.py`.
+    Otherwise a slow subscriber or a full queue would block all other topics.
     """
 
     def __init__(self) -> None:
@@ -91,7 +106,7 @@ class Spool:
         self._entries: dict[Key, SpoolEntry] = {}
         self._in_journal: set[Key] = set()
         self._bytes = 0
-        self._shares: dict[str, PublisherUsage] = {}  # by publisher
+        self._shares: dict[Account, Share] = {}
         self.get, self.held_keys = self._entries.get, self._entries.keys
 
     def __len__(self) -> int:
@@ -100,10 +115,24 @@ class Spool:
     def __iter__(self) -> Iterator[SpoolEntry]:
         return iter(list(self._entries.values()))
 
-    def has_room(self, size: int, publisher: str = "") -> bool:
-        free_messages, free_bytes = CUSTODY_MESSAGES_MAX - len(self), CUSTODY_BYTES_MAX - self._bytes
-        share = self._shares.get(publisher, NOTHING)
-        return share.messages < free_messages and share.bytes + size <= free_bytes
+    def has_room(self, record: MessageRecord, publisher: str = "", queue: str = "") -> bool:
+        """True if a message fits, also into its accounts. `queue` is the group of a bound queue."""
+        free_messages, free_bytes = CUSTODY_MESSAGES_MAX - len(self), CUSTODY_BYTES_MAX - self._bytes - record.size
+        for account in accounts_of(record, publisher, queue):
+            share = self._shares.get(account, NOTHING)
+            if share.messages >= account[1] * free_messages or share.bytes > account[1] * free_bytes:
+                return False
+        return True
+
+    def is_nearly_full(self) -> bool:
+        """True if less than a sixteenth of the capacity is free."""
+        return 16 * len(self) > 15 * CUSTODY_MESSAGES_MAX or 16 * self._bytes > 15 * CUSTODY_BYTES_MAX
+
+    def charge(self, entry: SpoolEntry, accounts: tuple[Account, ...]) -> None:
+        """Set the accounts of an entry in the spool."""
+        self._count(entry, -1)
+        entry.accounts = accounts
+        self._count(entry, 1)
 
     def put(self, entry: SpoolEntry) -> None:
         """Add or update an entry."""
@@ -126,11 +155,10 @@ class Spool:
 
     def _count(self, entry: SpoolEntry, sign: int) -> None:
         self._bytes += sign * entry.size
-        if entry.publisher:
-            held = self._shares.pop(entry.publisher, NOTHING)
-            share = PublisherUsage(held.messages + sign, held.bytes + sign * entry.size)
-            if share.messages:
-                self._shares[entry.publisher] = share
+        for account in entry.accounts:
+            held = self._shares.pop(account, NOTHING)
+            if held.messages + sign:
+                self._shares[account] = Share(held.messages + sign, held.bytes + sign * entry.size)
 
     def excerpt(self, keys: Iterable[Key]) -> bytes:
         """A record of some messages, for the journal."""
@@ -153,7 +181,7 @@ class Spool:
             raise ProtocolError(f"expected a record of messages, got invalid bytes: {error}") from None
         for change in changes:
             if isinstance(change, SpooledMessage):
-                self.put(SpoolEntry(change))
+                self.put(SpoolEntry(change, waiting=set(change.awaited)))
                 self._in_journal.add(change.key)
             elif (key := (change.id, change.group)) in self._entries:
                 self._in_journal.discard(key)

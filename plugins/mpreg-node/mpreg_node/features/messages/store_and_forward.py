@@ -10,23 +10,26 @@ node accepts it only if it has a member of the group or a further route to one. 
 
 A leaf passes its messages to its hub, which then acts as their first node, also for the other leaves of the pool.
 
-An entry for a bound queue (`bound_queues.py`) neither expires nor is evicted. Publishers are refused instead. A hub
-that drains may never return, so it passes such entries to another hub, as a leaf does.
+No entry expires. If room is needed, those for absent receivers are evicted, and that is reported. All others hold their
+publishers back, also those that a subscriber here has yet to read (`backlogs.py`). An entry for a bound queue
+(`bound_queues.py`) is never evicted. A hub that drains may never return, so it passes such entries to another hub.
 """
 
 from collections import OrderedDict
+from collections.abc import Callable
 from functools import partial
 
 from msgspec import structs
 
 from mpreg_core.ids import NodeId, PoolId
-from mpreg_core.limits import CUSTODY_MESSAGES_MAX, CUSTODY_S_MAX, RECENT_BYTES_MAX, RECENT_MESSAGES_MAX
+from mpreg_core.limits import CUSTODY_MESSAGES_MAX, RECENT_BYTES_MAX, RECENT_MESSAGES_MAX
 from mpreg_core.names import matches
-from mpreg_core.units import MS_PER_S, NS_PER_S
+from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.features.messages.backlogs import Backlogs
 from mpreg_node.features.messages.bound_queues import BINDINGS
 from mpreg_node.features.messages.fanout import Fanout
 from mpreg_node.features.messages.records import Deliver, MessageRecord, TookCustody, message_item
-from mpreg_node.features.messages.spool import Key, Spool, SpooledMessage, SpoolEntry
+from mpreg_node.features.messages.spool import Account, Key, Spool, SpooledMessage, SpoolEntry, accounts_of
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL, JournaledStore
 from mpreg_node.features.shared.notices import Counts, is_expected, is_present
@@ -60,18 +63,25 @@ CLIENT_NS = 60 * NS_PER_S
 
 ASKED_MAX = 16_384
 
+PURGE_NS = 100 * NS_PER_MS
+"""Time after a scan that made no room, before the next one."""
+
+NEVER_MS = 1 << 62
+
 HAND_OVER_BATCH, HAND_OVER_NS = 256, NS_PER_S // 2
 """Pace of a draining node. A whole spool in one step would pause it, and overflow its outbox."""
 
 
 class StoreAndForward:
-    """Retransmits, acknowledges and expires the messages in the spool `kept`."""
+    """Retransmits and acknowledges the messages in the spool `kept`."""
 
     def __init__(self, state: NodeState, fanout: Fanout, pacer: Pacer) -> None:
         self._pacer = pacer
         self._state = state
         self._fanout = fanout
         self.kept = Spool()
+        self.backlogs = Backlogs(state, self.kept, fanout.local, self._on_read)
+        self.on_progress: Callable[[str], None] = lambda message_id: None
         self.journaled = JournaledStore(state, self.kept, CUSTODY_JOURNAL, "its messages are then lost")
         self._recent: BoundedCache[str, MessageRecord] = BoundedCache(RECENT_MESSAGES_MAX, RECENT_BYTES_MAX)
         self._asked: OrderedDict[Key, NodeId] = OrderedDict()  # who asked for a group's messages that were taken on
@@ -81,23 +91,39 @@ class StoreAndForward:
     def __len__(self) -> int:
         return len(self.kept)
 
-    def has_room(self, size: int, publisher: str = "") -> bool:
-        """Return True if a message fits. To make room, evict those that wait only for failed members, oldest first."""
-        if self.kept.has_room(size, publisher):
+    def has_room(self, record: MessageRecord, publisher: str = "", queue: str = "") -> bool:
+        """Return True if a message fits, as `Spool.has_room` does. Make room first, oldest entries first.
+
+        An entry that nobody waits for goes. One for absent receivers leaves its accounts, and goes only if the whole
+        spool is nearly full.
+        """
+        if self.kept.has_room(record, publisher, queue):
             return True
-        if self._state.now_ns - self._purged_ns < NS_PER_S:
+        if self._state.now_ns - self._purged_ns < PURGE_NS:
             return False
-        for entry in self.kept:
-            if not any(self._is(is_present, *hop) for hop in entry.waiting) and not self._is_bound(entry):
-                if entry.waiting or entry.kept.group or entry.is_unconfirmed:
-                    self._count_lost(
-                        "CUSTODY_MESSAGES_MAX" if len(self) >= CUSTODY_MESSAGES_MAX else "CUSTODY_BYTES_MAX"
-                    )
+        idle = (entry for entry in self.kept if not self._has_receiver(entry))
+        absent = []
+        for entry in idle:
+            if entry.waiting or entry.kept.group or entry.is_unconfirmed:
+                self.kept.charge(entry, ())
+                absent.append(entry)
+            else:
                 self._forget(entry)
-                if self.kept.has_room(size, publisher):
-                    return True
-        self._purged_ns = self._state.now_ns  # nothing to evict; do not scan again for each message
-        return False
+            if not self.kept.is_nearly_full() and self.kept.has_room(record, publisher, queue):
+                return True
+        for entry in absent:
+            if self.kept.has_room(record, publisher, queue) or not self.kept.is_nearly_full():
+                break
+            self._count_lost("CUSTODY_MESSAGES_MAX" if 2 * len(self) > CUSTODY_MESSAGES_MAX else "CUSTODY_BYTES_MAX")
+            self._forget(entry)
+        if not (has_room := self.kept.has_room(record, publisher, queue)):
+            self._purged_ns = self._state.now_ns
+        return has_room
+
+    def _has_receiver(self, entry: SpoolEntry) -> bool:
+        if entry.kept.key in self.backlogs or self._is_bound(entry):
+            return True
+        return any(self._is(is_present, *hop) for hop in entry.waiting)
 
     def _is_bound(self, entry: SpoolEntry) -> bool:
         return bool(entry.kept.group) and entry.kept.group in self._fanout.bound.matching(entry.kept.record.topic)
@@ -126,6 +152,11 @@ class StoreAndForward:
         """Keep a message of this node for the plain subscribers and for all groups. See `SpoolEntry` for the rest."""
         self._remember(record, LINGER_NS)
         self._add(SpoolEntry(self._kept(record, born_ms), publisher=publisher, is_unconfirmed=is_unconfirmed))
+
+    def take_for_queues(self, record: MessageRecord, born_ms: int) -> None:
+        """Keep a message of this node for the queues that are bound to its topic, and for nobody else."""
+        for group in sorted(self._fanout.bound.matching(record.topic)):
+            self._add(SpoolEntry(self._kept(record, born_ms, group)))
 
     def take_from(self, record: MessageRecord, source: NodeId, deliver: Deliver) -> None:
         """Spool a received message for the plain subscribers, and for all groups that are not served."""
@@ -159,7 +190,7 @@ class StoreAndForward:
             return all(node != source for _, node in held.waiting)  # else each would leave it to the other
         entry = SpoolEntry(self._kept(record, deliver.born_ms, group, came))
         relieves_sender = deliver.relay and self._is_bound(entry)  # it may have no disk, or be about to leave
-        if (route is None and not relieves_sender) or not self.has_room(record.size, group):
+        if (route is None and not relieves_sender) or not self.has_room(record, queue=group):
             return False
         self._add(entry, source)
         return True
@@ -167,16 +198,37 @@ class StoreAndForward:
     def _kept(
         self, record: MessageRecord, born_ms: int, group: str = "", came: PoolId = "", served: tuple[str, ...] = ()
     ) -> SpooledMessage:
-        return SpooledMessage(record, born_ms, self._state.wall_ms + CUSTODY_S_MAX * MS_PER_S, group, came, served)
+        return SpooledMessage(record, born_ms, NEVER_MS, group, came, served)
 
     def _add(self, entry: SpoolEntry, but: NodeId = "") -> None:
         entry.since_ns = self._state.now_ns
         if not entry.kept.group and not entry.kept.came:
             entry.open_ns = self._state.now_ns + LINGER_NS
-        elif entry.kept.group.startswith(BINDINGS):
-            entry.publisher = entry.kept.group
+        entry.accounts = _accounts(entry)
         self.kept.put(entry)
+        if not entry.kept.group:
+            for token in self._fanout.local.acknowledging(entry.kept.record.topic):
+                self.backlogs.add(entry.kept.key, token)
         self._forward(entry, but)
+
+    def _on_read(self, key: Key) -> None:
+        if (entry := self.kept.get(key)) is not None:
+            entry.taken.add((CLIENT, ""))
+            self._end_if_done(entry)
+
+    def keep_for_return(self, token: int) -> None:
+        """Remember the unread messages of a subscriber whose connection has ended: it may not have got them all."""
+        for entry in filter(None, map(self.kept.get, self.backlogs.unread_by(token))):
+            self._remember(entry.kept.record, JOIN_GRACE_NS)
+
+    def is_passed_on(self, record: MessageRecord) -> bool:
+        """True if no other node has yet to take a message of this node."""
+        groups = ("", *self._fanout.groups(record.topic))
+        entries = filter(None, (self.kept.get((record.id, group)) for group in groups))
+        return not any(
+            any(pool != CLIENT for pool, _ in entry.waiting) or (self._is_bound(entry) and not entry.taken)
+            for entry in entries
+        )
 
     def acknowledge(self, source: NodeId, took: TookCustody) -> None:
         """Acknowledge a message to its sender, once it is durable here."""
@@ -193,6 +245,7 @@ class StoreAndForward:
             self._pacer.cancel(source, "gossip", (took.pool, entry.kept.key))
             entry.is_unconfirmed = False
             self._end_if_done(entry)
+            self.on_progress(took.id)
 
     def on_gone(self, client: str, group: str = "") -> None:
         """Redeliver the unacknowledged messages of a client that disconnected or left a queue group."""
@@ -250,7 +303,7 @@ class StoreAndForward:
         """Look up the next hops, and send to those that have not acknowledged. A group is never routed to `but`."""
         if not entry.kept.group:
             self._update_next_hops(entry)
-        elif not any(self._is_underway(entry, *hop) for hop in entry.waiting):
+        elif entry.kept.key not in self.backlogs and not any(self._is_underway(entry, *hop) for hop in entry.waiting):
             self._choose_group_member(entry, but)
             if self._hands_over(entry):
                 self._choose_heir(entry, but)
@@ -266,13 +319,15 @@ class StoreAndForward:
     def _update_next_hops(self, entry: SpoolEntry) -> None:
         """Update the next hops of a message for plain subscribers, and add entries for new queue groups.
 
-        A failed hub may return, so it is still awaited. The subscribers behind an absent member may now be in any pool.
+        A failed hub may return, so it is still awaited, also after its pool has forgotten it. The subscribers behind an
+        absent member may now be in any pool.
         """
-        for pool, node in tuple(entry.waiting):
-            if not self._is(is_present, pool, node):
-                entry.kept = structs.replace(entry.kept, came="")
-            if not self._is(is_expected, pool, node):
-                entry.waiting.remove((pool, node))
+        if absent := sorted(hop for hop in entry.waiting if not self._is(is_present, *hop)):
+            entry.waiting.difference_update(hop for hop in absent if not self._may_return(entry, *hop))
+            awaited = tuple(hop for hop in absent if hop in entry.waiting)
+            is_news, entry.kept = awaited != entry.kept.awaited, structs.replace(entry.kept, came="", awaited=awaited)
+            if is_news:
+                self.kept.put(entry)
         kept = entry.kept
         answer = self._fanout.answers.get(kept.record.topic)
         is_only_for_groups = answer is not None and not answer.nodes  # as the hub of this leaf says
@@ -293,6 +348,11 @@ class StoreAndForward:
                     SpoolEntry(self._kept(kept.record, kept.born_ms, group, kept.came), publisher=entry.publisher)
                 )
 
+    def _may_return(self, entry: SpoolEntry, pool: PoolId, node: NodeId) -> bool:
+        """True for a failed hub. If it was awaited, also while this node knows nothing of it."""
+        stack, was_awaited = self._state.stacks.get(pool), (pool, node) in entry.kept.awaited
+        return was_awaited if stack is None or stack.table.get(node) is None else is_expected(stack, node)
+
     def _choose_group_member(self, entry: SpoolEntry, but: NodeId) -> None:
         """Choose a local member of the entry's queue group, or else a next hop, anew at each try."""
         kept = entry.kept
@@ -302,12 +362,15 @@ class StoreAndForward:
         if is_for_queue and self._fanout.bound.enqueue(kept.record, kept.group, partial(self._on_stored, kept.key)):
             entry.waiting.clear()
             return
-        client = None if is_for_queue else self._fanout.give(kept.record, kept.group)
-        if client == "":
-            self._forget(entry)
-            return
-        if client is not None:
-            entry.waiting, entry.client_ns = {(CLIENT, client)}, self._state.now_ns + CLIENT_NS
+        if not is_for_queue and (token := self._fanout.give(kept.record, kept.group)) is not None:
+            member = self._fanout.local[token]
+            entry.waiting.clear()
+            if member.client:
+                entry.waiting, entry.client_ns = {(CLIENT, member.client)}, self._state.now_ns + CLIENT_NS
+            elif member.acknowledges:
+                self.backlogs.add(kept.key, token)
+            else:
+                self._forget(entry)
             return
         if entry.tries >= BACK_TRIES and kept.came:
             entry.kept = kept = structs.replace(kept, came="")
@@ -341,7 +404,7 @@ class StoreAndForward:
 
     def _end_if_done(self, entry: SpoolEntry) -> None:
         is_done = bool(entry.taken) if entry.kept.group else not entry.waiting and not self._expects_subscribers(entry)
-        if is_done:
+        if is_done and entry.kept.key not in self.backlogs:
             if entry.is_unconfirmed:
                 self._count_lost("UNCLAIMED_S_MAX")
             self._forget(entry)
@@ -368,25 +431,15 @@ class StoreAndForward:
         self.due.cancel(entry.kept.key)
 
     def on_deadline(self) -> None:
-        """Retransmit unacknowledged messages, and drop expired ones."""
+        """Retransmit unacknowledged messages, and drop those whose binding has ended."""
         for key in self.due.pop_due(self._state.now_ns):
             entry = self.kept.get(key)
             assert entry is not None
             if self._fanout.bound.is_unbound(entry):
                 self._state.count("mpreg_messages_expired_total")
                 self._forget(entry)
-            elif self._is_expired(entry) and not self._is_bound(entry):
-                self._count_lost("CUSTODY_S_MAX")
-                self._forget(entry)
             else:
                 self._forward(entry)
-
-    def _is_expired(self, entry: SpoolEntry) -> bool:
-        """Check the age on the monotonic clock. A restored entry also expires by date, if wall time is confirmed."""
-        state = self._state
-        if state.now_ns - entry.since_ns >= CUSTODY_S_MAX * NS_PER_S:
-            return True
-        return entry.is_restored and entry.kept.expires_ms <= state.wall_ms and state.is_time_confirmed()
 
     def restore(self) -> None:
         """Restore the spool of an earlier process run, and route its messages anew. Raises `StorageError`."""
@@ -394,9 +447,13 @@ class StoreAndForward:
         now_ns = self._state.now_ns
         for entry in self.kept:
             entry.kept, entry.open_ns = structs.replace(entry.kept, came=""), now_ns + JOIN_GRACE_NS
-            entry.since_ns, entry.is_restored = now_ns, True
+            entry.since_ns = now_ns
+            self.kept.charge(entry, _accounts(entry))
             self.due.set(entry.kept.key, now_ns)
             if not entry.kept.group:
                 self._remember(entry.kept.record, JOIN_GRACE_NS)
-            elif entry.kept.group.startswith(BINDINGS):
-                self.kept.put(structs.replace(entry, publisher=entry.kept.group))
+
+
+def _accounts(entry: SpoolEntry) -> tuple[Account, ...]:
+    group = entry.kept.group
+    return accounts_of(entry.kept.record, entry.publisher, group if group.startswith(BINDINGS) else "")

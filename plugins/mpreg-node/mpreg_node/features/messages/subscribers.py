@@ -16,11 +16,15 @@ type Turns = OrderedDict[int, int]
 
 
 class Subscriber(NamedTuple):
-    """A subscriber of this node: a plain one, or a member of a `queue` group, and maybe a `client`."""
+    """A subscriber of this node: a plain one, or a member of a `queue` group, and maybe a `client`.
+
+    If it `acknowledges`, it says when its program has read an at-least-once message.
+    """
 
     pattern: str
     queue: str
     client: str
+    acknowledges: bool
 
 
 class Subscribers:
@@ -35,7 +39,7 @@ class Subscribers:
     def __len__(self) -> int:
         return len(self._by_token)
 
-    def add(self, pattern: str, queue: str, client: str = "") -> int:
+    def add(self, pattern: str, queue: str, client: str = "", *, acknowledges: bool = False) -> int:
         """Add a subscriber and return its token. Raises `InvalidInputError`, `OverloadedError`."""
         check_pattern(pattern)
         if len(pattern) > TOPIC_CHARACTERS_MAX or len(queue) > TOPIC_CHARACTERS_MAX:
@@ -45,14 +49,14 @@ class Subscribers:
             advice = "unsubscribe from some, or subscribe at another node"
             raise OverloadedError(f"{SUBSCRIPTIONS_MAX} subscriptions are open at this node; {advice}")
         token = next(self._tokens)
-        self._by_token[token] = Subscriber(pattern, queue, client)
+        self._by_token[token] = Subscriber(pattern, queue, client, acknowledges)
         queues = self._by_pattern.get(pattern) or self._by_pattern.put(pattern, {})
         queues.setdefault(queue, OrderedDict())[token] = next(self._turns)
         return token
 
     def remove(self, token: int) -> Interest:
         """Remove a subscriber and return its interest."""
-        pattern, queue, _ = self._by_token.pop(token)
+        pattern, queue, *_ = self._by_token.pop(token)
         queues = self._by_pattern.get(pattern, {})
         del queues[queue][token]
         if not queues[queue]:
@@ -69,9 +73,13 @@ class Subscribers:
         """The interests of all local subscribers."""
         return [(pattern, queue) for pattern, queues in self._by_pattern.items() for queue in queues]
 
-    def client(self, token: int) -> str:
-        """The client that subscribed; empty for a subscriber in this process."""
-        return self._by_token[token].client
+    def __getitem__(self, token: int) -> Subscriber:
+        return self._by_token[token]
+
+    def acknowledging(self, topic: str) -> list[int]:
+        """The subscribers of a topic that are in no queue group, and acknowledge what they read."""
+        tokens = (token for queues in self._by_pattern.match(topic) for token in queues.get("", ()))
+        return [token for token in tokens if self._by_token[token].acknowledges]
 
     def count(self, topic: str) -> int:
         """Count the subscribers of a topic that are in no queue group."""

@@ -5,7 +5,8 @@ message is published. Otherwise the publisher gets an error. The hold ends befor
 publisher would not know the outcome and would publish again.
 
 A leaf first queries its hub (`queries.py`). If the hub does not respond, the leaf accepts the message and spools it for
-the hub, so that programs can publish while their hub restarts.
+the hub, so that programs can publish while their hub restarts. Without a disk, it confirms it only later
+(`publishers.py`).
 """
 
 from bisect import insort
@@ -29,17 +30,23 @@ QUERY_AGAIN_NS = 250 * NS_PER_MS
 
 
 class Taken(Struct, frozen=True):
-    """Confirms that a message is durable at this node, for this many `receivers`: see `Fanout.receivers`."""
+    """Confirms that a message is durable at this node, for this many `receivers`: see `Fanout.receivers`.
+
+    They are not counted for a message that is kept only for bound queues.
+    """
 
     id: str
-    receivers: int
+    receivers: int | None
 
 
 type PublishCallback = Callable[[Taken | MpregError], None]
 
 
 class HeldMessage(Struct, frozen=True):
-    """A message that is not published yet. `publisher` is the client that it came from."""
+    """A message that is not published yet. `publisher` is the client that it came from.
+
+    It waits `until_ns` for a receiver, and until `deadline_ns` for room.
+    """
 
     record: MessageRecord
     since_ns: int
@@ -47,6 +54,7 @@ class HeldMessage(Struct, frozen=True):
     done: PublishCallback
     publisher: str
     allow_no_receivers: bool
+    deadline_ns: int
 
 
 class UnclaimedMessages(Timer):

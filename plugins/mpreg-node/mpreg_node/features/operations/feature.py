@@ -98,7 +98,7 @@ class Operations(Feature):
     def _evidence(self) -> Evidence:
         state, stacks = self.state, self.state.lowest_first()
         undecided = {
-            stack.pool: Undecided(why, self.findings.is_reported_by_most("undecided", stack), stack.awaited() > 0)
+            stack.pool: Undecided(why, self.findings.is_reported_by_most("undecided", stack), bool(stack.awaited()))
             for stack in stacks
             if (why := stack.undecided()) and not _is_changing(stack)
         }
@@ -111,7 +111,7 @@ class Operations(Feature):
 
     def _of_plugins(self) -> list[Finding]:
         state, found = self.state, [*self.context.balancers.problems(), *self.context.messages.problems()]
-        found += self._warnings
+        found += (*self._warnings, *self.context.lost_values.problems())
         for name, feature in self.context.plugin_features.items():
             state.core_errors.attempt(f"the checks of feature {name}", lambda it: found.extend(it.problems()), feature)
         return [finding_of(kind, where, state.wall_ms, what=what) for kind, where, what in found]

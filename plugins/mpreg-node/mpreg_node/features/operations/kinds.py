@@ -74,8 +74,16 @@ KINDS: dict[str, Kind] = {
         "{hubs}",
         "Each pool has its own keys, locks, queues and services. Both can grant the same lock.",
         "To join them, list the global hubs in each other's `federation.seeds`, and reload: `federation.peers` only "
-        "gives addresses. Run `mpreg backup` on both sides first: if both have written a key or granted a lock, the "
-        "later one wins. If they run apart on purpose, add the other hub's id to `federation.separate_from`.",
+        "gives addresses. If both have written a key or granted a lock, the older pool's stays, and the other is "
+        "reported. If they run apart on purpose, add the other hub's id to `federation.separate_from`.",
+    ),
+    "lost_value": Kind(
+        "{why}",
+        "Its writer got a success, but the key has another value. A lock may have had two holders. Either a node "
+        "that was cut off took an eventual write for a linearizable key, or two separate pools have met.",
+        "`mpreg state list mpreg.lost/` shows the values that lost. Write one again if you need it. Then end this "
+        "finding with `mpreg state delete mpreg.lost/KEY`, in the scope of the key.",
+        about="setting",
     ),
     "incomplete_replica": Kind(
         "{where} may still lack keys of {pool}, which was restored from a backup",
@@ -276,9 +284,22 @@ KINDS: dict[str, Kind] = {
     ),
     "dead_letters": Kind(
         "{why}",
-        "These jobs were not done. They are deleted after the `max_age` of queues.",
+        "These jobs were not done. They take room from their queue, which refuses new jobs when that is used up.",
         "`mpreg queues show NAME.dead` has the reasons. Fix the cause and run `mpreg queues requeue NAME`, or delete "
         "them with `mpreg queues purge NAME.dead`.",
+        about="pool",
+    ),
+    "queue_filling": Kind(
+        "{why}",
+        "A full queue refuses new jobs, and holds back the messages of its bindings. Other queues go on.",
+        "Start more workers. Requeue or purge its dead letters, and purge a queue that nobody needs: `mpreg queues`. "
+        "Or raise `max_jobs` and `max_bytes` in `plugins.options.queues`.",
+        about="pool",
+    ),
+    "jobs_not_merged": Kind(
+        "{why}",
+        "These jobs are from a pool that was founded apart. No worker gets them until the merged pool has taken them.",
+        "Restore the pool's quorum, or make room in its queues. The hub retries by itself: keep its data directory.",
         about="pool",
     ),
     "binding_stalled": Kind(
@@ -289,7 +310,7 @@ KINDS: dict[str, Kind] = {
     ),
     "queue_without_worker": Kind(
         "{why}",
-        "These jobs wait, and become dead letters after the `max_age` of queues. A full queue refuses new jobs.",
+        "These jobs wait. A full queue refuses new jobs.",
         "Start a worker. If one runs, compare its queue's name and scope with `mpreg queues`, and read its log.",
         about="pool",
     ),
@@ -545,8 +566,8 @@ VOTERS = {
     "it will not return, run `mpreg force-leave ID`.",
     MOVED: "Voters that failed over to another hub vote again after failback. If they stay there, run `mpreg recover` "
     "for this pool, with `--pool`, at a voter that can still vote.",
-    AWAITED: "Start the other global hubs, with the same `federation.seeds`. If they run, `mpreg health` there shows "
-    "why they do not join. If there are no more, lower `federation.bootstrap_expect`.",
+    AWAITED: "Start the other global hubs. If they run, `mpreg health` there shows why they do not join. If there are "
+    "no more, correct `federation.seeds` and `federation.peers`, or set `federation.bootstrap_expect` to their number.",
     FULL: "Free space on the full disk. After any other error of the disk, run `mpreg backup` at that node, "
     "and restart it.",
     FORGETFUL: "Voters that lost their state get it from the others. If the pool has no quorum for over ten seconds, "

@@ -24,7 +24,6 @@ LOST = {
     "CLOCK_AHEAD_MS_MAX": "records that are dated over a day ahead were ignored",
     "CUSTODY_BYTES_MAX": "at-least-once messages for failed hubs or absent workers were dropped to make room",
     "CUSTODY_MESSAGES_MAX": "at-least-once messages for failed hubs or absent workers were dropped to make room",
-    "CUSTODY_S_MAX": "at-least-once messages were dropped because no subscriber took them in ten minutes",
     "EVENTS_PER_STEP_MAX": "events between strategies were dropped",
     "EVENT_QUEUE_MAX": "messages or events were dropped for a listener that reads too slowly",
     "FRAME_BYTES_MAX": "frames were too large to send",
@@ -43,6 +42,7 @@ LOST = {
     "UNCLAIMED_S_MAX": "at-least-once messages that a leaf took without its hub found no subscriber",
     "UNHEARD_BYTES_MAX": "records of members that never contacted this node were ignored",
     "UNHEARD_HUBS_BYTES_MAX": "summaries of hubs of other pools were ignored",
+    "UNREAD_S_MAX": "subscriptions were ended because they read nothing for a minute with a full backlog",
     "WIRING_ROUNDS_MAX": "events between strategies were dropped",
 }
 """Name of a bound -> description of the loss when it is exceeded."""

@@ -50,7 +50,7 @@ from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.restore import check_free
 from mpreg_node.crdt.snapshots import read_snapshot
 from mpreg_node.crdt.value import GONE, decode_value, encode_value
-from mpreg_node.crdt.version import decode
+from mpreg_node.crdt.version import Version, decode
 from mpreg_node.features.registry.policies import (
     check_policy,
 )
@@ -70,6 +70,8 @@ CONFIRM_NS = 2 * NS_PER_S
 INDEXES_MAX = 100_000
 
 NO_ROOM = "the consensus engine has too many pending proposals"
+
+TO_CONVERT = "make it linearizable by writing its value with the policy consensus"
 
 RESUBMIT, RESUBMIT_NS = "resubmit", 100 * NS_PER_MS
 """The timer that retries deferred proposals, in case that no proposal ends and makes room."""
@@ -174,7 +176,8 @@ class Decisions(Feature):
 
     The feature `locks` sets two callbacks. `on_leased` gets each key that is decided with a lease.
     `hand_on` may grant a key to its next waiter instead of removing it. `rollback` sets `guard_read`, which
-    may fail a linearizable read.
+    may fail a linearizable read. `lost_values` sets `on_converted`, which gets an eventual key before a write makes it
+    linearizable. `rival_pools` sets `before_apply`, which gets each decision before the store does.
     """
 
     def __init__(self, state: NodeState, replication: Replication) -> None:
@@ -196,6 +199,8 @@ class Decisions(Feature):
         self.on_leased: Callable[[FullKey], None] = lambda full: None
         self.hand_on: Callable[[Answer, FullKey], bool] = lambda answer, full: False
         self.guard_read: Callable[[PoolId, Answer], Answer] = lambda pool, answer: answer
+        self.on_converted: Callable[[FullKey], None] = lambda full: None
+        self.before_apply: Callable[[PoolStack, FullKey, Version, int], None] | None = None
         self.events = {
             Decided: self.on_decided,
             MemberChanged: self._on_member,
@@ -220,6 +225,7 @@ class Decisions(Feature):
         above: int = 0,
         until: int | None = None,
         may_wait: bool = True,
+        converts: bool = False,
     ) -> str:
         """Propose in this node's pool of the scope; gives the proposal's id. `answer` gets `DecisionMade` or an error.
 
@@ -227,8 +233,9 @@ class Decisions(Feature):
         `own`: the node itself writes, so it may write keys that users may not. The decision gets an index over `above`.
         With `until`, the proposal is overtaken if the key has a decision with a higher index.
         Unless it `may_wait`, a full engine rejects it. One that has waited keeps only the `stem_of` its id.
+        A user's write replaces an eventual key only if it `converts` that.
 
-        Raises `InvalidInputError`, `UnavailableError`, `OverloadedError`, `PayloadTooLargeError`.
+        Raises `ConflictError`, `InvalidInputError`, `UnavailableError`, `OverloadedError`, `PayloadTooLargeError`.
         """
         if not gone:
             check_key(key)
@@ -236,12 +243,19 @@ class Decisions(Feature):
         full = full_key(scope, pool, key) if pool else self._replication.scopes.full(scope, key)
         if not own:
             check_free(full)
+            if self._replication.store.consistency(full) == "eventual":
+                self._convert(full, is_wanted=converts)
         text = encode_value(value)
         if not gone and not own:  # check first: no replica may refuse a committed value
             self._replication.store.check_bytes(full, len(text), spare=1 if key.startswith(OWN_KEYS) else 0)
         decree = Decree(scope, text, gone, until, lease)
         term_ns = NEVER_NS if own else WRITE if may_wait else None
         return self._submit(answer, full, decree, timeout_ns, exactly_next=exactly_next, term_ns=term_ns, above=above)
+
+    def _convert(self, full: FullKey, *, is_wanted: bool) -> None:
+        if not is_wanted:
+            raise ConflictError(f"the key is eventual: leave out the consistency, or {TO_CONVERT}", where=full.key)
+        self.on_converted(full)
 
     def remove(self, answer: Answer, scope: Scope, key: str, timeout_ns: int, above: int = 0) -> None:
         """Propose that a key is gone, as it is known here. Raises as `propose`."""
@@ -261,6 +275,12 @@ class Decisions(Feature):
         if not gone:
             decree = Decree(full.scope, held.text, gone, None, held.lease, (held.index, held.proposal))
         self._submit(answer, full, decree, timeout_ns, exactly_next=True, term_ns=term_ns)
+
+    def reassert(self, answer: Answer, full: FullKey, held: Decision, above: int, timeout_ns: int) -> None:
+        """Propose a key's decision again, with an index over `above`. A lease keeps its holder. Raises as `propose`."""
+        renews = (held.index, held.proposal) if held.lease is not None else None
+        decree = Decree(full.scope, held.text or b"null", not held.alive(), None, held.lease, renews)
+        self._submit(answer, full, decree, timeout_ns, exactly_next=True, term_ns=NEVER_NS, above=above)
 
     def revert(self, answer: Answer, full: FullKey, earlier: Decided | None, timeout_ns: int) -> None:
         """Propose the value of an earlier decision again, or the removal if there is none. Raises as `propose`."""
@@ -570,6 +590,8 @@ class Decisions(Feature):
         index, proposal = decree.renews or (event.index, event.proposal)
         renewed = event.index if decree.renews else 0
         decision = Decision(index, proposal, GONE if decree.gone else text, decree.lease, renewed)
+        if self.before_apply is not None:
+            self.before_apply(stack, full, Version(decree.epoch, decision), decree.above)
         if not self._replication.decide(stack, full, decision, decree.epoch):
             return None
         if self._indexes.get(full, 0) <= event.index:  # the store knows it now

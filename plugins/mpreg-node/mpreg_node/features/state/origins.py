@@ -35,4 +35,9 @@ def is_decided_by(version: Version, horizon: Horizon) -> bool:
     decision = version.state
     if not isinstance(decision, Decision) or decision.newest < max(horizon.oldest, stamp_ms(version.epoch) + 1):
         return False
-    return decision.proposal.rpartition("-")[2].partition(".")[2] == (f"{horizon.origin:x}" if horizon.origin else "")
+    return mark_of(decision.proposal) == mark_of(marked("", horizon))
+
+
+def mark_of(proposal: str) -> str:
+    """The mark in the id of a proposal; empty if its engine has no origin."""
+    return proposal.rpartition("-")[2].partition(".")[2]

@@ -13,12 +13,13 @@ from mpreg_client.wire.services import Window
 from mpreg_client.wire.windows import place_in
 from mpreg_core import limits
 from mpreg_core.api.messages import Json
-from mpreg_core.api.state import PolicyName, Scope, StateChange, StateEntry
+from mpreg_core.api.state import Consistency, PolicyName, Scope, StateChange, StateEntry
 from mpreg_core.contracts.events import StateChanged
 from mpreg_core.contracts.gossip import NORMAL, Item
 from mpreg_core.contracts.merge import MergeFunction
 from mpreg_core.errors import MpregError, NotFoundError, PayloadTooLargeError, UnavailableError
 from mpreg_core.ids import NodeId, PoolId
+from mpreg_node.access.reserved import POLICY_KEYS
 from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.history import Change
 from mpreg_node.crdt.keys import SCOPES, FullKey, check_key, full_key, read_path
@@ -125,6 +126,15 @@ class Replication(Feature):
 
     # user operations
 
+    def consistency_of(self, key: str, scope: Scope, *, is_ephemeral: bool = False) -> Consistency:
+        """Return the consistency of a call that names none: the kind of its key, or else that of a new one.
+
+        Traffic policies are eventual, so that an operator can change them in a region that is cut off.
+        """
+        if known := self.store.consistency(self.scopes.full(scope, key)):
+            return known
+        return "eventual" if is_ephemeral or str(key).startswith(POLICY_KEYS) else "linearizable"
+
     def put(
         self,
         key: str,
@@ -181,6 +191,11 @@ class Replication(Feature):
     def entries(self, prefix: str, scope: Scope | None, after: Cursor = FIRST) -> Iterator[StateEntry]:
         """Yield the entries of this node's domains by key and scope, after the cursor `after`."""
         return self.store.entries(prefix, self._within(prefix, scope), after)
+
+    def scopes_with_decisions(self, prefix: str) -> set[Scope]:
+        """Return the scopes in which this node has a live linearizable key with a prefix."""
+        beginnings, store = self._within(prefix, None), self.store
+        return {full.scope for full in store.keys_since(prefix) if full in store.decided and full.is_within(beginnings)}
 
     def list(self, prefix: str, scope: Scope | None) -> Sequence[StateEntry]:
         """Return all of `entries`."""

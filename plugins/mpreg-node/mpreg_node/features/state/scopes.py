@@ -68,8 +68,8 @@ class Scopes:
             return None
         if state.parent is None and state.home_address is None and not state.settings.seeds:
             raise InvalidInputError(
-                f"this node has no parent hub, so no pool can commit in scope {scope}; set node.parent_hub, or use "
-                "scope pool",
+                f"this node has no parent hub, so no pool can commit in scope {scope}; set node.parent_hub, use "
+                'scope pool, or for a key pass consistency="eventual"',
                 where="scope",
             )
         parent = state.member(state.parent) if state.parent is not None else None

@@ -22,7 +22,7 @@ from mpreg_node.wire.hub_summary import protocol_of
 PAGE_BYTES_MAX = FRAME_BYTES_MAX * 7 // 8
 """Limit of the member records and items in a `Welcome`. The rest of the frame is for its other fields."""
 
-ASK_OTHERS = ("tier", "full", "draining", "bootstrap")
+ASK_OTHERS = ("tier", "full", "draining")
 """Refusal codes that come with a list of other hubs. For any other code, those hubs would refuse the node as well."""
 
 
@@ -124,11 +124,10 @@ class Admission:
                 reason,
                 ("give this node another id, or wait until the other has left or is declared failed"),
             )
+        if refusal := region_taken(stack, member):
+            return refusal
         if stack.tier != settings.tier or self._state.stands_by or member.tier == settings.tier:
             return None  # it becomes no child of this node
-        if awaited := stack.awaited():  # the node would vote, and could found the pool's engine without this hub
-            reason = f"{settings.id} waits for {awaited} more of the global hubs of federation.bootstrap_expect"
-            return "bootstrap", reason, "start the other global hubs"
         if self._state.draining:
             return "draining", f"{settings.id} is draining", ""
         if reason := self._limit.refusal(member, children_of(stack)):
@@ -142,6 +141,23 @@ def too_old(member: Member) -> tuple[str, str, str] | None:
         return None
     reason = f"expected mpreg 0.5.0 or later at {member.id}, got {member.version}"
     return "wire", reason, "upgrade through 0.5.0: all nodes must run it before any runs a later release"
+
+
+def region_taken(stack: PoolStack, hub: Member) -> tuple[str, str, str] | None:
+    """Return the code, the reason and a hint if a regional hub would found a second pool of its region.
+
+    A hub that has failed or was shut down keeps its region, because it may return with its state. Of two hubs that have
+    no pool yet, the older one gets the region.
+    """
+    if stack.tier != "global" or not (hub.founding and hub.leads("regional")):
+        return None
+    for other in (entry.member for entry in stack.table):
+        is_rival = other.id != hub.id and other.leads("regional") and other.region == hub.region
+        is_older = other.status in ("alive", "suspect") and (other.started_ms, other.id) < (hub.started_ms, hub.id)
+        if is_rival and (is_older if other.founding else other.status != "left" or other.draining):
+            hint = f"set node.stands_by_for: {other.id}; if that is gone for good, run `mpreg force-leave {other.id}`"
+            return "region", f"region {hub.region} has the regional hub {other.id} already", hint
+    return None
 
 
 def _page(stack: PoolStack, held: Member | None) -> list[Member]:

@@ -1,4 +1,4 @@
-"""DNS cache for the host names of a node's seeds and home hub.
+"""DNS cache for the host names of a node's seeds, peers and home hub.
 
 A name may stand for several nodes, as that of a headless service in Kubernetes does. So a node tries each address.
 """
@@ -33,9 +33,11 @@ class HostNames:
         self._errors: dict[str, str] = {}
         self._due_ns = 0
 
-    def refresh(self, configured: Iterable[Address]) -> None:
-        """Have the driver resolve these hosts."""
-        state, hosts = self._state, tuple(dict.fromkeys(each.host for each in configured))
+    def refresh(self) -> None:
+        """Have the driver resolve the home hub and the seeds, and the peers while this global hub has no pool."""
+        state, settings = self._state, self._state.settings
+        peers = settings.peers.values() if state.founding and settings.tier == "global" else ()
+        hosts = tuple(dict.fromkeys(each.host for each in (state.home_address, *settings.seeds, *peers) if each))
         if hosts and self._due_ns <= state.now_ns:
             self._due_ns = state.now_ns + RESOLVE_NS
             self._addresses = {host: found for host, found in self._addresses.items() if host in hosts}

@@ -81,7 +81,7 @@ class Joiner(Timer):
         self._uplink = uplink
         self._attached = attached
         self.book = KnownHubs(state)
-        self._names = HostNames(state)
+        self.names = HostNames(state)
         self._welcomed_by: NodeId = ""
         self._here_ns: int | None = None  # since when a hub answers `WhoIsThere`, and not `Hello`
         self.refusal = ""
@@ -161,7 +161,7 @@ class Joiner(Timer):
     def _look_for_peers(self) -> int:
         """Contact the peers of a global hub, and return the time until the next attempt.
 
-        A hub that is alone contacts its seeds. If none responds, it leads the pool and keeps trying. A hub with peers
+        A hub that is alone contacts its seeds. If none responds, it serves alone and keeps trying. A hub with peers
         contacts only the seeds and global hubs that its pool lacks, so that two halves merge.
         """
         state = self._state
@@ -173,7 +173,7 @@ class Joiner(Timer):
             seeds: tuple[Address, ...] = ()
             if self._seeds_ns <= state.now_ns:
                 self._seeds_ns, seeds = state.now_ns + HOME_GUIDE_NS, self._unmet(upper)
-                self._names.refresh(state.settings.seeds)
+                self.names.refresh()
             if not missing and not seeds:
                 return CHECK_NS
             first = self._turn * GUIDES_ASKED % len(missing) if missing else 0  # some may be gone for good
@@ -181,7 +181,7 @@ class Joiner(Timer):
             return HOME_GUIDE_NS if missing else CHECK_NS
         if self._attempts >= HOME_TRIES:
             self._report_silence()
-            self._settle("no seed responds: it leads the pool alone")
+            self._settle("no seed responds: it serves alone")
         self._hello(state.settings.seeds, self._others())
         return self._backoff()
 
@@ -191,7 +191,7 @@ class Joiner(Timer):
         me = self._state.settings.address
         met.discard((me.host, me.membership))  # a name may stand for this node and for others
         named = (seed for seed in self._state.settings.seeds if (seed.host, seed.membership) not in met)
-        return tuple(seed for seed in self._names.expand(named) if (seed.host, seed.membership) not in met)
+        return tuple(seed for seed in self.names.expand(named) if (seed.host, seed.membership) not in met)
 
     def _backoff(self) -> int:
         upper = self._state.upper_stack()
@@ -208,23 +208,30 @@ class Joiner(Timer):
         self._turn += bool(others)
         self._guides = frozenset(hub.hub for hub in others if hub.tier != (state.parent_tier or "global"))
         has_hub = state.parent_tier is not None and self._uplink.attached()
-        me, federation = state.own_record(state.upper), state.settings.federation
-        hello = Hello(federation, me, state.upper, WIRE_VERSION, has_hub, self._token)
-        self._names.refresh(filter(None, (state.home_address, *state.settings.seeds)))
+        hello = self._own_hello(has_hub=has_hub)
+        self.names.refresh()
         addresses = self._expanded(addresses)
         state.tell(addresses + tuple(hub.address for hub in others), hello)
         if self._attempts > HOME_TRIES and not has_hub:
             state.tell(addresses, WhoIsThere(self._token))
 
+    def _own_hello(self, *, has_hub: bool) -> Hello:
+        state, federation = self._state, self._state.settings.federation
+        return Hello(federation, state.own_record(state.upper), state.upper, WIRE_VERSION, has_hub, self._token)
+
+    def greet(self, address: Address) -> None:
+        """Ask a member of another global pool to admit this global hub."""
+        self._state.tell((address,), self._own_hello(has_hub=False))
+
     def _expanded(self, addresses: tuple[Address, ...]) -> tuple[Address, ...]:
         """A hub's record may have another name than the configured ones: the transport resolves that one."""
         configured = {each.host for each in (self._state.home_address, *self._state.settings.seeds) if each}
         others = tuple(each for each in addresses if each.host not in configured)
-        return self._names.expand(each for each in addresses if each.host in configured) + others
+        return self.names.expand(each for each in addresses if each.host in configured) + others
 
     def on_resolved(self, host: str, addresses: tuple[str, ...], error: str) -> None:
         """Retry at once if a name has a new address."""
-        if self._names.on_resolved(host, addresses, error) and self.due_ns < NEVER_NS:
+        if self.names.on_resolved(host, addresses, error) and self.due_ns < NEVER_NS:
             self._attempts, self._seeds_ns = min(self._attempts, HOME_TRIES - 1), 0
             self.hurry()
 
@@ -443,7 +450,7 @@ class Joiner(Timer):
             return ""
         own, wanted = (
             state.settings.address,
-            {(host, s.membership) for s in seeds for host in self._names.hosts_of(s.host)},
+            {(host, s.membership) for s in seeds for host in self.names.hosts_of(s.host)},
         )
         if all(each.host == own.host and each.membership == own.membership for each in seeds):
             return ""
@@ -480,7 +487,7 @@ class Joiner(Timer):
 
     def _describe(self, address: Address) -> str:
         """Format an address with the error of the transport, if there is one."""
-        trouble = self._names.trouble(address)
+        trouble = self.names.trouble(address)
         return f"{listens_at(address)} ({trouble})" if trouble else listens_at(address)
 
     def _plan(self) -> str:
