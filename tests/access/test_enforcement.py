@@ -59,7 +59,7 @@ def test_neither_count_nor_write_shows_a_value():
 @pytest.mark.anyio
 async def test_deleting_a_counter_needs_count_in_the_counters_scope():
     class Keys:
-        async def get(self, key, scope="federation"):
+        async def get(self, key, scope="federation", consistency=None):
             if scope != "pool":
                 raise NotFoundError(key)
             return structs.replace(ENTRY, policy="counter")

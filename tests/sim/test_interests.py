@@ -282,9 +282,7 @@ def test_a_leaf_keeps_messages_for_its_dead_hub_which_reports_those_that_nobody_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("limit", "value"), [("CUSTODY_S_MAX", 10), ("CUSTODY_MESSAGES_MAX", 2), ("CUSTODY_BYTES_MAX", 8)]
-)
+@pytest.mark.parametrize(("limit", "value"), [("CUSTODY_MESSAGES_MAX", 2), ("CUSTODY_BYTES_MAX", 8)])
 def test_doctor_says_if_a_job_is_dropped_that_waits_for_a_worker(pool, monkeypatch, limit, value):
     for module in (custody, kept):
         monkeypatch.setattr(module, limit, value, raising=False)

@@ -85,7 +85,7 @@ def test_a_node_that_returns_first_with_its_old_disk_waits_for_the_others(day, c
 
 
 def test_a_node_catches_up_with_removals_whose_tombstones_are_forgotten(day, monkeypatch):
-    keys, world, how = at(day, FIRST), day.world, {"scope": SCOPE}
+    keys, world, how = at(day, FIRST), day.world, {"scope": SCOPE, "consistency": "eventual"}
     for key in ("k/0", "k/1", "k/2"):
         done(day, keys.put(key, 1, **how))
     day.run(1)

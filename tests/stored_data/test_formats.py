@@ -111,7 +111,15 @@ def test_three_hubs_have_their_keys_versions_and_jobs(name, tmp_path):
         engine = "quorum" if name.endswith("quorum") else "raft"
         assert {hub.stack().consensus.part.strategy for hub in hubs} == {engine}
         for key, entry in keys.items():
-            if entry["policy"] in ("consensus", "last_write_wins"):
+            if entry["policy"] == "last_write_wins":
+                how = {"scope": entry["scope"]}
+                assert (
+                    sample.call(hubs[2], lambda it, k=key, how=how: it.state.put(k, 1, **how)).policy == entry["policy"]
+                )
+                made = sample.call(hubs[2], lambda it, k=key, how=how: it.state.put(k, 2, policy="consensus", **how))
+                entry.update(policy=made.policy, version=made.version)
+                assert made.policy == "consensus"
+            if entry["policy"] == "consensus":
 
                 def put(node, key=key, entry=entry):
                     return node.state.put(key, "new", scope=entry["scope"], if_version=entry["version"])

@@ -77,8 +77,7 @@ def test_each_queue_of_a_name_gets_the_messages_of_all_nodes_once(federation):
     assert [take(*each, 0) for each in queues] == [["last"], [], [], [], []]
 
 
-def test_messages_wait_for_a_region_that_has_left_also_at_a_hub_that_restarts_alone(federation, monkeypatch):
-    monkeypatch.setattr(store_and_forward, "CUSTODY_S_MAX", 20)
+def test_messages_wait_for_a_region_that_has_left_also_at_a_hub_that_restarts_alone(federation):
     *others, eu_1 = federation.hubs
     bind(us_1 := others[2], "region")
     eu_1.kill()

@@ -26,7 +26,7 @@ async def count(api: Any, name: str, scope: str) -> None:
 
 
 async def watch(api: Any, name: str, scope: str) -> None:
-    await api.state.put(name, 1, scope=scope)
+    await api.state.put(name, 1, scope=scope, consistency="eventual")
     await anext(api.state.watch(name, scope=scope))
 
 

@@ -123,7 +123,11 @@ def test_other_changes_of_the_parameters(caller, given, server, gets):
         ({"order": {"item": "tea", "count": 1}, "count": 2}, "order: Order", None),
         ({"order": {"id": 7}, "item": "tea"}, "order: Order", {"order": Order("tea")}),
         ({"order": "first"}, "order: Order", {"order": Order()}),
-        ({"item": "tea", "count": 3}, "order: Order | None = None, count: int = 9", {"order": None, "count": 3}),
+        (
+            {"item": "tea", "count": 3},
+            "order: Order | None = None, count: int = 9",
+            {"order": Order("tea", 3), "count": 9},
+        ),
     ],
 )
 def test_plain_json_as_from_http_or_another_language(payload, server, gets):

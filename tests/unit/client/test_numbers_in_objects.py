@@ -42,14 +42,13 @@ class AsConstant(Model):
 HOLDERS = {
     "alone": lambda it: it,
     "in a dict": lambda it: {"a": [it]},
-    "in an object": lambda it: Measured(1.0, inside=(it,)),
+    "in an object": lambda it: Measured(1.0, inside=[it]),
     "beside what MessagePack cannot hold": lambda it: [2**70, it],
 }
 
 
 @pytest.mark.parametrize("kind", [Measured, Struct, Model, AsConstant])
 @pytest.mark.parametrize("hold", HOLDERS.values(), ids=HOLDERS)
-@pytest.mark.filterwarnings("ignore:Measured.inside is of type tuple")
 def test_a_number_that_json_does_not_have_is_refused(kind, hold):
     for number in (nan, inf, -inf):
         for encode in (encode_payload, lambda value: encode_payload(to_json(value, from_program=True))):

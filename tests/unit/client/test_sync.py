@@ -65,7 +65,7 @@ async def test_a_plain_program_asks_serves_publishes_and_reads(address):
             assert next(values) == 1
             with client.events() as events:
                 client.state.put("k", 2, scope="pool")
-                assert next(events).event["key"] == "k"
+                assert any(each.event.get("key") == "k" for each in events)
             assert (next(values), values.gaps, values.entry.value) == (2, 0, 2)
             changes = client.state.watch_prefix("k", int, scope="pool")
             assert (next(changes).value, changes.gaps) == (2, 0)

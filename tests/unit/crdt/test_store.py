@@ -324,7 +324,7 @@ def test_no_eventual_write_takes_the_place_of_a_decision(store: Replica) -> None
     other.delete("k", wall_ms=WALL_MS + 1)
     put(other, "k", "mine", after_ms=2)  # another policy than before: a new epoch
     store.decide("k", None, index=1, gone=True, wall_ms=WALL_MS)
-    with pytest.raises(ConflictError, match="the key is linearizable: write it with"):
+    with pytest.raises(ConflictError, match="the key is linearizable: leave out the consistency"):
         put(store, "k", "eventual")
     with pytest.raises(ConflictError, match="not set; use another key"):
         put(store, "k", {"add": [1]}, "set")

@@ -178,14 +178,14 @@ def test_that_a_guide_cannot_take_it_in_is_no_news(federation):
         assert len(seeker.told(JoinRefused)) == told
 
 
-def test_a_global_hub_whose_seeds_do_not_answer_leads_alone_and_asks_on(federation):
+def test_a_global_hub_whose_seeds_do_not_answer_serves_alone_and_asks_on(federation):
     seeker = Seeker(federation, "global", None, seeds=SEEDS)
     lives = []
     for _ in range(HOME_TRIES + 2):
         lives.append(seeker.state.phase)
         assert seeker.asks() == ["seed"]
     assert lives == ["joining"] * HOME_TRIES + ["ready"] * 2
-    assert seeker.told(NodeStateChanged)[-1].reason == "no seed responds: it leads the pool alone"
+    assert seeker.told(NodeStateChanged)[-1].reason == "no seed responds: it serves alone"
     assert [event.by for event in seeker.told(JoinRefused)] == ["seed:2"]
 
 

@@ -76,7 +76,7 @@ async def test_a_directory_that_is_removed_or_replaced_fails_its_journals(tmp_pa
     shutil.rmtree(tmp_path / "n")
     replace(copy, tmp_path / "n")
     await run(journal, lambda: None, lambda _, failures: failures)
-    assert "the data directory or its lock file was removed" in journal.failure_of("a")
+    assert "the data directory or one of its files was removed" in journal.failure_of("a")
 
 
 @pytest.mark.slow_except_first

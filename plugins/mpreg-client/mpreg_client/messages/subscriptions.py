@@ -97,7 +97,7 @@ class Subscriptions:
     def take(
         self,
         delivery: Delivery,
-        acknowledge: Callable[[str], None] | None,
+        acknowledge: Callable[[str], None] | None = None,
         queues: tuple[str, ...] = (),
         *,
         plain: bool = True,

@@ -65,7 +65,7 @@ def test_the_clients_take_turns_and_a_job_that_is_not_done_in_time_goes_to_the_n
 def test_a_full_node_forgets_no_job_that_a_client_works_on(shop, monkeypatch):
     monkeypatch.setattr(kept, "CUSTODY_MESSAGES_MAX", 1)
     first, second, job = publish(shop)
-    ((_, refused),) = shop.hears(ME, Publish(10, "jobs.2", b"1", at_least_once=True))
+    ((_, refused),) = shop.hears(ME, Publish(10, "jobs.2", b"1", at_least_once=True, wait_ms=0))
     assert refused.code == "overloaded"
     shop.sent(shop.core.on_closed(shop.fed.world.now_ns, first))
     assert jobs(shop.passes(0.1)) == [(second, job)]

@@ -30,5 +30,5 @@ async def test_a_node_without_the_feature_says_what_to_install(node):
         ):
             with pytest.raises(NotFoundError, match="unblock the plugin locks there"):
                 await act()
-        await g.state.put("k", 1, ttl=5)  # an eventual key ends all the same
+        await g.state.put("k", 1, ttl=5, consistency="eventual")  # an eventual key ends all the same
         assert (await g.state.put("kept", 1, if_absent=True)).value == 1

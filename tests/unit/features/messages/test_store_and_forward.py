@@ -278,16 +278,17 @@ def test_a_full_node_has_room_again_when_those_that_its_messages_wait_for_have_d
     assert hub.has_room(1)
 
 
-def test_what_is_never_taken_on_is_given_up_and_counted(fed, monkeypatch):
-    monkeypatch.setattr(custody, "CUSTODY_S_MAX", 20)
+@pytest.mark.slow
+def test_a_message_outlasts_a_long_partition_and_a_restart(fed):
     subscribe(fed, "c-eu-1-1", "orders.#")
     cut_off(fed, "eu")
     publish(fed, "c-us-1-1", "orders.1")
     fed.world.run(15)
     fed.world.crash("r-us")
-    fed.world.start("r-us")  # which changes nothing
-    until(fed, lambda: nothing_kept(fed), 6)
-    assert [given_up(fed, node) for node in ("c-us-1-1", "l-us-1", "r-us")] == [0, 0, 1]
+    fed.world.start("r-us")
+    fed.world.run(660)
+    fed.world.network.heal()
+    until(fed, lambda: came(fed, "c-eu-1-1"), 120)
 
 
 def test_a_hub_that_restarts_with_its_clock_days_ahead_gives_up_no_message(fed):

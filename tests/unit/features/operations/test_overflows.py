@@ -176,7 +176,7 @@ def says(hub):
 @pytest.mark.anyio
 @pytest.mark.usefixtures("quick")
 async def test_a_slow_subscriber_in_a_node_is_a_finding_and_a_line_in_the_log(node, monkeypatch, caplog):
-    monkeypatch.setattr("mpreg_client.messages.feeds.EVENT_QUEUE_MAX", 5)
+    monkeypatch.setattr("mpreg_client.messages.message_feed.EVENT_QUEUE_MAX", 5)
     async with node("hub", "local", "us") as hub, hub.subscribe("news") as messages:
         for number in range(8):
             await hub.publish("news", number)
@@ -191,7 +191,7 @@ async def test_a_slow_subscriber_in_a_node_is_a_finding_and_a_line_in_the_log(no
 @pytest.mark.usefixtures("quick")
 async def test_a_slow_listener_to_events_is_a_finding(node, monkeypatch):
     async with node("hub", "local", "us") as hub, hub.events():
-        monkeypatch.setattr("mpreg_client.messages.feeds.EVENT_QUEUE_MAX", 5)
+        monkeypatch.setattr("mpreg_client.messages.message_feed.EVENT_QUEUE_MAX", 5)
         for number in range(8):
             await hub.state.put("key", number)
         await until(lambda: "(EVENT_QUEUE_MAX" in says(hub))
@@ -201,7 +201,7 @@ async def test_a_slow_listener_to_events_is_a_finding(node, monkeypatch):
 @pytest.mark.anyio
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_slow_client_tells_its_hub_of_each_drop_once(node, monkeypatch):
-    monkeypatch.setattr("mpreg_client.messages.feeds.EVENT_QUEUE_MAX", 50)
+    monkeypatch.setattr("mpreg_client.messages.message_feed.EVENT_QUEUE_MAX", 50)
     monkeypatch.setattr("mpreg_client.messages.slow_consumer.REPORT_S", 0.01)
     made, key = node("hub", "local", "us"), (overflows.COUNTER, (("limit", "EVENT_QUEUE_MAX"),))
     async with made as hub, Client(port_of(made), name="shop") as client, client.subscribe("news"):

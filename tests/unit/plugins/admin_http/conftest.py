@@ -159,6 +159,9 @@ class FakeState:
         self._node.emit(StateChanged(key, scope, self.revision, True))
         return self.revision
 
+    async def confirm(self, prefix: str, scope: str | None, consistency: str | None) -> None:
+        self._node.fail_if_told()
+
     async def catch_up(self, revision: int, key: str, *, scope: str = "federation", is_prefix: bool = False) -> None:
         self._node.fail_if_told()
 

@@ -1,5 +1,7 @@
 """A queue that is bound to topics, at one hub."""
 
+from itertools import product
+
 import pytest
 from each_kind import each_kind
 
@@ -28,14 +30,13 @@ async def listed(hub):
 
 
 @each_kind
-async def test_a_matching_at_least_once_message_is_one_job_until_the_queue_is_unbound(it):
+async def test_a_matching_message_is_one_job_until_the_queue_is_unbound(it):
     queue, largest = it.queue("billing"), bytes(MESSAGE_BYTES_MAX - 1)
     for pattern in ("orders.#", "orders.*", "orders.#"):
         await queue.bind(pattern)
-    await it.publish("orders.paid", "at most once")
     await it.publish("other", 1, at_least_once=True, allow_no_receivers=True)
-    for payload in ({"id": 7}, largest):
-        await it.publish("orders.paid", payload, at_least_once=True, headers={"tenant": "acme"})
+    for payload, at_least_once in product(({"id": 7}, largest), (False, True)):
+        await it.publish("orders.paid", payload, at_least_once=at_least_once, headers={"tenant": "acme"})
         job = await anext(queue.work())
         assert (job.topic, job.payload, job.headers) == ("orders.paid", payload, {"tenant": "acme"})
         await job.ack()

@@ -211,7 +211,7 @@ class Keys(KeyValueBase, StateApi):
     async def find(self, key: str, scope: Scope, consistency: Consistency | None, timeout: float) -> StateEntry:
         if scope is DEFAULT_SCOPE:
             scope = self._core.state.default_scope
-        if (consistency or self._core.replication.consistency_of(key, scope)) == "eventual":
+        if consistency == "eventual" or (consistency is None and self._core.replication.is_read_here(key, scope)):
             return self._here(key, scope)
         _check_condition(None, consistency)
         entry = msgspec.convert(await self.decided.act(StateCall("get", key, scope, timeout)), StateEntry)
@@ -224,7 +224,8 @@ class Keys(KeyValueBase, StateApi):
         replication = self._core.replication
         others = () if scope else replication.scopes_with_decisions(prefix)
         for each in sorted({scope or self.default_scope, *others}):
-            await self.decided.confirm_prefix(Span(each, replication.scopes.domain(each), prefix, is_prefix=True))
+            if consistency or replication.scopes.can_commit(each):
+                await self.decided.confirm_prefix(Span(each, replication.scopes.domain(each), prefix, is_prefix=True))
 
     def _here(self, key: str, scope: Scope) -> StateEntry:
         """Return the local entry. The entry, or the `NotFoundError`, has a note if the scope's pool is unreachable."""
@@ -248,9 +249,10 @@ class Keys(KeyValueBase, StateApi):
     async def _delete(self, call: DeleteCall) -> tuple[int, Stamp]:
         key, scope = call.key, self._scope(call.scope)
         _check_condition(call.if_version, call.consistency)
-        replication = self._core.replication
-        consistency = call.consistency or replication.consistency_of(key, scope)
-        if consistency != "eventual" or call.if_version is not None or self._here(key, scope).policy == "consensus":
+        is_here = (
+            call.consistency == "eventual" if call.consistency else self._core.replication.is_read_here(key, scope)
+        )
+        if not is_here or call.if_version is not None or self._here(key, scope).policy == "consensus":
             write = StateCall("delete", key, scope, DELETE_S, if_version=call.if_version, window=call.window)
             try:
                 return msgspec.convert(await self._decide(write), int), 0

@@ -135,6 +135,10 @@ class Replication(Feature):
             return known
         return "eventual" if is_ephemeral or str(key).startswith(POLICY_KEYS) else "linearizable"
 
+    def is_read_here(self, key: str, scope: Scope) -> bool:
+        """True if a read that names no consistency needs no pool: the key is eventual, or no pool could have it."""
+        return self.consistency_of(key, scope) == "eventual" or not self.scopes.can_commit(scope)
+
     def put(
         self,
         key: str,

@@ -56,6 +56,13 @@ class Scopes:
             found.append(full_key("region", self._state.settings.region, key))
         return [*found, full_key("federation", "", key)]
 
+    def can_commit(self, scope: Scope) -> bool:
+        """False if this node is not in the pool of a scope, and knows of no hub above it. Raises as `domain`."""
+        state = self._state
+        stack = state.deciding.get(self.full(scope).pool)
+        is_member = stack is not None and not stack.is_leaving
+        return is_member or state.parent is not None or state.home_address is not None or bool(state.settings.seeds)
+
     def above(self, scope: Scope) -> PoolTier | None:
         """The tier of the pool to ask for a decision in a scope; None if this node is in that pool.
 
@@ -66,7 +73,7 @@ class Scopes:
         stack = state.deciding.get(self.full(scope).pool)
         if stack is not None and not stack.is_leaving:
             return None
-        if state.parent is None and state.home_address is None and not state.settings.seeds:
+        if not self.can_commit(scope):
             raise InvalidInputError(
                 f"this node has no parent hub, so no pool can commit in scope {scope}; set node.parent_hub, use "
                 'scope pool, or for a key pass consistency="eventual"',
