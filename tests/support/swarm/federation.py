@@ -11,6 +11,7 @@ from pathlib import Path
 from random import Random
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 import anyio
 import trial_balancers
@@ -180,8 +181,17 @@ class NodeHost(Host):
     """The grants of the role `tenant`."""
 
     @property
+    def is_unconfigured(self) -> bool:
+        return "unconfigured" in self.federation.plan.distance and self in self.federation.hubs
+
+    @property
     def folder(self) -> Path:
-        return self.federation.folder / self.name
+        return (self.federation.folder / self.name if self.is_unconfigured else self.federation.folder) / self.name
+
+    @property
+    def host_name(self) -> str:
+        """Its machine has a new name at each start, as a container has. With an empty disk, it has the first again."""
+        return f"{self.name}-{self.life}" if self.folder.exists() else self.name
 
     def stop(self) -> None:
         self.last_stack = self.stack() or self.last_stack
@@ -396,7 +406,13 @@ class Federation:
             data["security"]["authorization"] = {"roles": {"program": EVERYTHING, "team0": dict(host.role)}}
         if "lost_grants" in plan.workloads:
             data["security"]["authorization"]["roles"]["tenant"] = dict(host.tenant)
-        config, problems = read_config(data=data, overrides=overrides, env={})
+        if host.is_unconfigured:
+            del node["id"], node["data_dir"]
+            federation.pop("bootstrap_expect", None)
+        with patch("socket.gethostname", lambda: host.host_name):
+            config, problems = read_config(
+                data=data, overrides=overrides, env={"STATE_DIRECTORY": str(host.folder.parent)}
+            )
         assert not problems, problems
         return config
 

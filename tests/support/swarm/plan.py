@@ -84,6 +84,8 @@ DISTANCE = {
     "two_restores": 0.6,  # if it restores a backup, it first has the check of `two_restores.py`
     "order": 0.4,  # the check of `order.py`
     "contention": 0.4,  # the check of `contention.py`
+    "unconfigured": 0.7,  # if it has no other settings, its hubs also have no id, directory or `bootstrap_expect`
+    "apart": 0.4,  # its hubs start on two sides of a partition
 }
 """The share of runs with each of these."""
 
@@ -187,6 +189,7 @@ def draw(seed: int, engine: str = "") -> Plan:
     has_slow_pool = stream("slow pool").random() < 0.3
     copies = ("late_hub", "interrupted_join", "missed_restore")
     shares = DISTANCE | dict.fromkeys(copies * has_slow_pool, 0)  # a copy of the import takes minutes
+    shares |= {"unconfigured": 0} if settings else {}
     return Plan(
         seed=seed,
         engine=engine,

@@ -17,7 +17,19 @@ import anyio
 
 from mpreg_core import MpregError, ns
 from mpreg_node.features.operations.kinds import KINDS
-from swarm import contention, goodput, liveness, missed_restore, newcomers, order, slow_pool, system, tables, traffic
+from swarm import (
+    contention,
+    defaults,
+    goodput,
+    liveness,
+    missed_restore,
+    newcomers,
+    order,
+    slow_pool,
+    system,
+    tables,
+    traffic,
+)
 from swarm.faults import FAULTS, shorten
 from swarm.federation import CLEANUP_S, Federation, Host, NodeHost, Violation
 from swarm.interrupted_join import InterruptedJoin
@@ -107,6 +119,9 @@ class Run:
             self._note("a hub starts behind a firewall")
             newcomers.start_firewalled(federation, newcomers.newcomer(federation, "firewalled"))
             federation.world.run(rng.uniform(0, 2))
+        if "apart" in self.plan.distance and len(federation.hubs) > 1:
+            self._note("the hubs start apart")
+            defaults.start_apart(federation, Random(f"{self.plan.seed}/apart"))
         for node in federation.hosts:
             node.start()
         self._check_deadlines()
@@ -116,6 +131,10 @@ class Run:
         federation.call(first, lambda node: node.state.put("formed", 1, scope=federation.scope, if_absent=True))
         for hub in federation.newcomers:
             newcomers.check_firewalled(federation, hub, rng)
+        if "unconfigured" in self.plan.distance:
+            self._note("all hubs restart under new host names")
+            defaults.check_restart(federation, Random(f"{self.plan.seed}/unconfigured"))
+            self._await_whole()
         if "large_state" in self.plan.distance:
             newcomers.fill(federation, rng, rng.uniform(1e6, 3e6))
         for workload in self.workloads:
