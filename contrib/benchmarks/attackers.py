@@ -40,7 +40,7 @@ class Process:
         self.host = host
         ports = {f"{plane}_port": port for plane, port in PORTS.items()}
         config = {
-            "node": {"id": name, "hub_tier": "regional" if hub else "global", "region": name},
+            "node": {"id": name, "hub_tier": "regional" if hub else "global", "region": name, "storage": "memory"},
             "network": {"listen_host": host, **ports},
             "monitoring": {"metrics_port": FIRST_PORT + len(PLANES)},
             "security": security,

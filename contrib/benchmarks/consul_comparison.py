@@ -44,7 +44,7 @@ limits {{ http_max_conns_per_client = 5000 }}
 ports {{ http = {HTTP_PORT}, dns = {DNS_PORT}, server = 18300, serf_lan = 18301, serf_wan = -1, grpc = -1 }}
 """
 MPREG = {
-    "node": {"id": "bench", "region": "dc1", "hub_tier": "global"},
+    "node": {"id": "bench", "region": "dc1", "hub_tier": "global", "storage": "memory"},
     "network": {
         "listen_host": HOSTS["mpreg"],
         **{f"{name}_port": 0 for name in ("listen", "gossip", "membership", "consensus", "routing")},

@@ -66,6 +66,7 @@ async def nodes(folder: str):
                     "id": name,
                     "hub_tier": tier,
                     "region": "us",
+                    "storage": "memory",
                     "parent_hub": "hub" if tier == "cluster" else None,
                 },
                 "network": {"listen_host": "127.0.0.1", **own},

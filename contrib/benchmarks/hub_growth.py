@@ -111,7 +111,7 @@ class Crowd:
             number = next(self._numbers)
             client = self._clients[number % len(self._clients)]
             if work == "writes":
-                return client.state.put(f"k{number % KEYS}", VALUE)
+                return client.state.put(f"k{number % KEYS}", VALUE, consistency="eventual")
             return client.request(f"s{(first + number) % (SERVERS if work == 'requests' else services)}", VALUE)
 
         return await offer(operation, rate, seconds)

@@ -41,7 +41,9 @@ async def write_all(running: NodeApi) -> None:
 
     async def write(first: int) -> None:
         for number in range(first, KEYS, WRITERS):
-            await running.state.put(f"services/eu/{number:06d}", random.randbytes(64).hex(), scope="pool")
+            await running.state.put(
+                f"services/eu/{number:06d}", random.randbytes(64).hex(), scope="pool", consistency="eventual"
+            )
 
     async with anyio.create_task_group() as tasks:
         for first in range(WRITERS):

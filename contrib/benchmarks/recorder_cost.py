@@ -60,7 +60,7 @@ def configured(folder: str, node: str, which: int) -> str:
     """The file with the configuration of one node of the tree. `which` is a place in `MINUTES`."""
     parent, hosts = TREE[node], {name: f"{LOOPBACK}.{which + 1}.{number + 1}" for number, name in enumerate(TREE)}
     config: dict[str, Any] = {
-        "node": {"id": node, "region": node[:2], "hub_tier": TIERS.get(parent, "local")},
+        "node": {"id": node, "region": node[:2], "hub_tier": TIERS.get(parent, "local"), "storage": "memory"},
         "network": {"listen_host": hosts[node], **PORTS},
         "monitoring": {"metrics_enabled": False},
         "recorder": {"minutes": MINUTES[which % 2]},

@@ -149,7 +149,7 @@ class Bench:
             for number in range(8):
                 node = {"id": f"n{number}", "hub_tier": "regional" if number else "global", "region": f"n{number}"}
                 config = {
-                    "node": node | ({"parent_hub": "n0"} if number else {}),
+                    "node": node | {"storage": "memory"} | ({"parent_hub": "n0"} if number else {}),
                     "network": {"listen_host": f"{self.network}.8.{number + 1}", **ports},
                     "federation": {"peers": {"n0": {"host": f"{self.network}.8.1", **ports}}} if number else {},
                     "membership": {"probe_interval": 0.05, "probe_timeout": 0.5},

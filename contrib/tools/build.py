@@ -105,7 +105,7 @@ def try_everything(environment: Path) -> None:
     run(environment / "bin/mpreg", "demo", "--shape", "1x1x2", "--api-port", "0", "--duration", "0")
     guide = ["mpreg.production.start_node", f"--config={ROOT}/tests/guide/production.yaml", "--hub-tier=global"]
     free = [f"--set=network.{plane}_port=0" for plane in ("listen", "gossip", "membership", "consensus", "routing")]
-    free += ["--set=network.listen_host=127.0.0.1", "--set=monitoring.metrics_port=0"]
+    free += ["--set=network.listen_host=127.0.0.1", "--set=monitoring.metrics_port=0", "--set=node.storage=memory"]
     command = [str(environment / "bin/python"), "-I", "-m", *guide, *free]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         try:

@@ -52,7 +52,12 @@ class MpregPool:
         env = {**os.environ, "PYTHONUNBUFFERED": "1"}
         for index in range(count):
             network = {f"{plane}_port": self._port(index, at) for at, plane in enumerate(PLANES)}
-            node = {"id": f"n{index}", "hub_tier": "cluster" if index else "local", "region": "here"}
+            node = {
+                "id": f"n{index}",
+                "hub_tier": "cluster" if index else "local",
+                "region": "here",
+                "storage": "memory",
+            }
             config = {
                 "node": node | ({"parent_hub": "n0"} if index else {}),
                 "network": {"listen_host": "127.0.0.1", **network},

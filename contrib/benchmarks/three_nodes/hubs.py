@@ -137,6 +137,8 @@ class Hubs(Servers):
             config["federation"] = {"seeds": seeds, "bootstrap_expect": len(seeds)}
         if setup.has_disk:
             config["node"]["data_dir"] = str(self.folder / place.id / "data")
+        else:
+            config["node"]["storage"] = "memory"
         if setup.engine:
             config["consensus"] = {"strategy": setup.engine}
         return config

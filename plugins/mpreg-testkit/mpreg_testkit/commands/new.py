@@ -331,7 +331,8 @@ _WITHOUT_PROTOCOL = {
 """The edits of the texts below for a balancer or a gateway route."""
 
 _RUN_ROUTE = (
-    "run --set node.hub_tier=global --set network.listen_host=127.0.0.1 --set plugins.options.gateway.port=8090"
+    "run --set node.hub_tier=global --set node.storage=memory "
+    "--set network.listen_host=127.0.0.1 --set plugins.options.gateway.port=8090"
     " --set 'plugins.options.gateway.routes=[{name}]'"
 )
 
