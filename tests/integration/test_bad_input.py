@@ -167,7 +167,7 @@ def test_a_data_directory_that_may_not_be_written_is_refused(tools, tmp_path, re
     code, _, err = tools.mpreg("run", "--config", tools.guide, "--set", f"node.data_dir={read_only}")
     assert code == 78
     assert f"{read_only / 'global-hub-001'}: cannot use the data directory: " in err
-    assert "make it writable or set node.data_dir" in err
+    assert "make it writable, set node.data_dir, or set node.storage: memory" in err
 
 
 def test_a_data_directory_in_use_by_another_node_is_refused(tools, tmp_path):

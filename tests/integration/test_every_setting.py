@@ -119,6 +119,7 @@ def keys_of(name, ports, peers, folder, files):
         "security.issuer_file": str(ensure_issuer(files.folder)) if name == "top" else None,
         "node.id": name,
         "node.region": "eu",
+        "node.storage": "disk",
         "node.data_dir": str(folder / name),
         "network.listen_host": "127.0.0.1",
         "federation.name": "planet",

@@ -74,7 +74,7 @@ PROVOKED_BY = {
     "name a hub": [f"{NODE} low --hub-tier local {ABOVE} &"],
     "id_in_use": [
         f"{NODE} twin --hub-tier regional {ABOVE} &",
-        f"{NODE} twin --hub-tier regional {ABOVE} --set network.listen_host=127.0.0.3 &",
+        f"{NODE} twin --hub-tier regional {ABOVE} --set network.listen_host=127.0.0.3 --set node.storage=memory &",
     ],
     "no connection": [
         "mpreg tls ca create # ca.pem",

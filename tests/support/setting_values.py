@@ -21,7 +21,7 @@ SMALLEST, LARGEST = 0.001, 2**40
 AUTHN, AUTHZ, OPTIONS = "security.authentication", "security.authorization", "plugins.options"
 
 IN_EACH = {
-    *(f"node.{key}" for key in ("id", "region", "hub_tier", "parent_hub", "stands_by_for", "data_dir")),
+    *(f"node.{key}" for key in ("id", "region", "hub_tier", "parent_hub", "stands_by_for", "data_dir", "storage")),
     *(f"network.{plane}_port" for plane in ("listen", "gossip", "membership", "consensus", "routing")),
     *(f"security.{key}" for key in ("tls_enabled", "cert_file", "key_file", "ca_file", "issuer_file")),
     *(f"{OPTIONS}.{service}.port" for service in ("consul", "dns", "gateway")),

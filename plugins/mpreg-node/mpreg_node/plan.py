@@ -84,13 +84,15 @@ def plan_of(
     services: bool = True,
     record: SecurityRecord = EMPTY,
     checks_disk: bool = True,
-    checks_owner: bool = True,
+    checks_owner: bool = False,
     loaded: Plan | None = None,
 ) -> Plan:
     """Decide what the node runs. `specs` are `--plugins` flags, `backend` is asyncio or trio.
 
     `loaded` is a running plan of the same file. Its certificates, public keys and revocations stay in use if their
     files cannot be read now. Certificates that are derived from gossip keys stay only while these are the same.
+
+    `checks_owner` is for a start: until then, flags may still change the node's id, tier and region.
 
     Raises `ConfigProblems` with all that is wrong; `StorageError` if the data directory cannot be used.
     """

@@ -29,7 +29,7 @@ def not_writable(node: NodeId, failure: str) -> UnavailableError:
 def not_synced(node: NodeId) -> UnavailableError:
     """Return the error of a write that is not durable at its deadline."""
     message = "the write was not synced to disk in time; it is applied, but this node may lose it in a crash"
-    return UnavailableError(message, where=node, definite=False)
+    return UnavailableError(f"{message}; see `mpreg doctor`", where=node, definite=False)
 
 
 class Journalable[KeyT](Protocol):

@@ -50,7 +50,7 @@ from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.restore import check_free
 from mpreg_node.crdt.snapshots import read_snapshot
 from mpreg_node.crdt.value import GONE, decode_value, encode_value
-from mpreg_node.crdt.version import Version, decode
+from mpreg_node.crdt.version import decode
 from mpreg_node.features.registry.policies import (
     check_policy,
 )
@@ -200,7 +200,7 @@ class Decisions(Feature):
         self.hand_on: Callable[[Answer, FullKey], bool] = lambda answer, full: False
         self.guard_read: Callable[[PoolId, Answer], Answer] = lambda pool, answer: answer
         self.on_converted: Callable[[FullKey], None] = lambda full: None
-        self.before_apply: Callable[[PoolStack, FullKey, Version, int], None] | None = None
+        self.before_apply: Callable[[PoolStack, FullKey, Decision, Decree], None] = lambda *_: None
         self.events = {
             Decided: self.on_decided,
             MemberChanged: self._on_member,
@@ -590,8 +590,7 @@ class Decisions(Feature):
         index, proposal = decree.renews or (event.index, event.proposal)
         renewed = event.index if decree.renews else 0
         decision = Decision(index, proposal, GONE if decree.gone else text, decree.lease, renewed)
-        if self.before_apply is not None:
-            self.before_apply(stack, full, Version(decree.epoch, decision), decree.above)
+        self.before_apply(stack, full, decision, decree)
         if not self._replication.decide(stack, full, decision, decree.epoch):
             return None
         if self._indexes.get(full, 0) <= event.index:  # the store knows it now

@@ -1,12 +1,13 @@
 """The keys of two pools that were founded apart, and have met. The values of the established pool stay.
 
 The engines merge by discarding one of them. But replicas order a key's decisions by their indexes, which follow the
-clock, so the later write would win, whichever pool made it. Two rules prevent that:
+clock, so the later write would win, whichever pool made it. Three rules prevent that:
 
 1. A member whose engine holds a key refuses a later decision of another engine (`origins.py`) from other replicas.
 2. After `EngineDiscarded`, a member lets each decision of the new engine replace its own, until it has caught up.
+3. If the other engine's decision has reached a member first, its own engine's decision replaces that after a barrier.
 
-In both cases the key is contested. After a read barrier, the member decides the engine's value again, above the other
+In each case the key is contested. After a read barrier, the member decides the engine's value again, above the other
 index, so that all replicas take it. The other value goes to `lost_values.py`.
 
 A swap also brings decisions of another engine. Those arrive through the engine before the barrier ends.
@@ -24,7 +25,7 @@ from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision
 from mpreg_node.crdt.restore import PRESENT
 from mpreg_node.crdt.version import Version
-from mpreg_node.features.state.decisions import DecisionMade, Decisions, ReadReady
+from mpreg_node.features.state.decisions import DecisionMade, Decisions, Decree, ReadReady
 from mpreg_node.features.state.lost_values import LostValues
 from mpreg_node.features.state.origins import horizon_of, mark_of, marked
 from mpreg_node.features.state.replication import Replication
@@ -43,7 +44,10 @@ BATCH = 256
 
 
 class RivalPools(Feature, Timer):
-    """`_discarded` has the decisions from before an engine was discarded, and `_contested` the losing ones, by pool."""
+    """`_discarded` has the decisions from before an engine was discarded, and `_contested` the losing ones, by pool.
+
+    `_overtaken` has the engine's last version of the keys that hold a later decision of another engine.
+    """
 
     def __init__(self, state: NodeState, replication: Replication, decisions: Decisions, lost: LostValues) -> None:
         self._state = state
@@ -53,18 +57,19 @@ class RivalPools(Feature, Timer):
         self._lost = lost
         self._discarded: dict[PoolId, dict[FullKey, Decision]] = {}
         self._contested: dict[PoolId, dict[FullKey, Decision]] = {}
+        self._overtaken: dict[FullKey, Version] = {}
         self._reading: set[PoolId] = set()
         self._store.is_rival = self._is_rival
+        decisions.before_apply = self._before_apply
         self.events = {EngineDiscarded: self._on_discarded, ReadDone: self._on_read_done}
         self.timed = (self,)
 
     def _is_rival(self, full: FullKey, held: Decision, other: Decision) -> bool:
-        if (mark := mark_of(other.proposal)) == mark_of(held.proposal) or not mark or full.key in PRESENT:
-            return False
         stack = self._state.deciding.get(full.pool)
-        if stack is None or (horizon := horizon_of(stack)) is None or mark == mark_of(marked("", horizon)):
+        if stack is None or not _may_be_foreign(stack, full, other, held):
             return False
-        if is_held := stack.consensus.machine.holds(full.path):
+        own_mark = mark_of(marked("", horizon_of(stack)))
+        if is_held := stack.consensus.machine.holds(full.path) or mark_of(held.proposal) == own_mark:
             self._contest(full, other)
         return bool(is_held)
 
@@ -78,20 +83,29 @@ class RivalPools(Feature, Timer):
         states = ((full, self._store.state(full)) for full in self._store.held_keys() if full.pool == stack.pool)
         own = self._discarded[stack.pool] = {full: state for full, state in states if isinstance(state, Decision)}
         self._store.unsaved.update(dict.fromkeys(own))
-        self._contested.pop(stack.pool, None)
-        self._decisions.before_apply = self._before_apply
+        for full in self._contested.pop(stack.pool, ()):
+            self._overtaken.pop(full, None)
         self.due_ns = min(self.due_ns, self._state.now_ns + ROUND_NS)
 
-    def _before_apply(self, stack: PoolStack, full: FullKey, version: Version, above: int) -> None:
-        own, decided = self._discarded.get(stack.pool, {}).pop(full, None), version.state
-        assert isinstance(decided, Decision)
-        if own is None or above == own.newest or mark_of(own.proposal) == mark_of(decided.proposal):
-            return  # the proposer knew it, or gossip had brought it from the established pool
-        self._keep_if_lost(full, own, decided)
-        if own.newest >= decided.newest and self._store.state(full) == own:
-            self._decisions.forget(full)
-            self._replication.tell(full, self._store.replace(full, version), stack)
-            self._contest(full, own)
+    def _before_apply(self, stack: PoolStack, full: FullKey, decided: Decision, decree: Decree) -> None:
+        if self._overtaken:
+            self._overtaken.pop(full, None)
+        if self._discarded and (own := self._discarded.get(stack.pool, {}).pop(full, None)) is not None:
+            if decree.above == own.newest or _are_of_one_engine(own, decided):
+                return  # the proposer knew it, or gossip had brought it from the established pool
+            self._keep_if_lost(full, own, decided)
+            if own.newest >= decided.newest and self._store.state(full) == own:
+                self._put_back(full, Version(decree.epoch, decided))
+                self._contest(full, own)
+        elif self._store.newest(full) > decided.newest and decree.epoch == self._store.epoch(full):
+            held = self._store.state(full)
+            if isinstance(held, Decision) and _may_be_foreign(stack, full, held, decided):
+                self._overtaken[full] = Version(decree.epoch, decided)
+                self._contest(full, held)
+
+    def _put_back(self, full: FullKey, version: Version) -> None:
+        self._decisions.forget(full)
+        self._replication.tell(full, self._store.replace(full, version), self._state.deciding[full.pool])
 
     def _keep_if_lost(self, full: FullKey, losing: Decision, winning: Decision) -> None:
         if losing.text != winning.text and full.key not in PRESENT:
@@ -99,8 +113,8 @@ class RivalPools(Feature, Timer):
 
     def _on_read_done(self, stack: PoolStack, event: ReadDone) -> None:
         """A read barrier of the new engine has brought all its decisions."""
-        if event.ok and self._discarded.pop(stack.pool, None) is not None and not self._discarded:
-            self._decisions.before_apply = None
+        if event.ok:
+            self._discarded.pop(stack.pool, None)
 
     def on_deadline(self) -> None:
         """Start a read barrier in each pool that has work left."""
@@ -117,7 +131,10 @@ class RivalPools(Feature, Timer):
         self._reading.discard(pool)
         contested = self._contested.get(pool, {})
         for full in filter(contested.__contains__, keys) if isinstance(outcome, ReadReady) else ():
-            held, losing = self._store.state(full), contested[full]
+            losing, decided = contested[full], self._overtaken.pop(full, None)
+            if decided is not None and self._store.state(full) == losing:
+                self._put_back(full, decided)
+            held = self._store.state(full)
             if not isinstance(held, Decision) or held.newest > losing.newest or held == losing:
                 del contested[full]
                 continue
@@ -128,3 +145,14 @@ class RivalPools(Feature, Timer):
     def _on_reasserted(self, full: FullKey, losing: Decision, held: Decision, outcome: object) -> None:
         if isinstance(outcome, DecisionMade) and outcome.applied:
             self._keep_if_lost(full, losing, held)
+
+
+def _are_of_one_engine(one: Decision, other: Decision) -> bool:
+    """A proposal that waited for its pool's founding has no mark, so it may be of any engine."""
+    return one.proposal == other.proposal or mark_of(one.proposal) == mark_of(other.proposal) != ""
+
+
+def _may_be_foreign(stack: PoolStack, full: FullKey, later: Decision, earlier: Decision) -> bool:
+    if _are_of_one_engine(later, earlier) or full.key in PRESENT or (horizon := horizon_of(stack)) is None:
+        return False
+    return bool(horizon.origin) and mark_of(later.proposal) != mark_of(marked("", horizon))

@@ -1,0 +1,81 @@
+"""A slow subscriber gets each at-least-once message, and one that has stopped reading blocks nobody for long."""
+
+from contextlib import suppress
+
+import anyio
+import pytest
+
+from mpreg_core import OverloadedError
+from mpreg_node.features.messages import spool
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+ROOM = 40
+
+
+@pytest.fixture
+def engine():
+    return "quorum"
+
+
+@pytest.fixture(params=["client at the same hub", "client at another hub", "node"])
+def reader(request, federation, monkeypatch):
+    for module in (spool.__name__, "mpreg_node.features.messages.store_and_forward"):
+        monkeypatch.setattr(f"{module}.CUSTODY_MESSAGES_MAX", ROOM)
+    monkeypatch.setattr("mpreg_client.messages.message_feed.EVENT_QUEUE_MAX", 5)
+    hub = federation.hubs["another" in request.param]
+    host = hub if request.param == "node" else federation.client("reader", [hub])
+    assert federation.wait(lambda: host.is_running, 10)
+    return host
+
+
+def test_a_slow_subscriber_slows_its_publisher_down(federation, reader):
+    got = []
+
+    async def read(host):
+        async with host.api.subscribe("orders") as messages:
+            async for message in messages:
+                got.append(message.payload)
+                await anyio.sleep(0.1)
+
+    async def publish(node):
+        for number in range(5 * ROOM):
+            await node.publish("orders", number, at_least_once=True, timeout=30)
+        return len(got)
+
+    reader.run(read)
+    federation.world.run(2)
+    assert federation.call(federation.hubs[0], publish) >= 3 * ROOM
+    assert federation.wait(lambda: set(got) == set(range(5 * ROOM)), 60)
+
+
+def test_a_subscriber_that_reads_nothing_is_ended_and_blocks_no_other_topic(federation, reader):
+    got, goes_on = [], []
+
+    async def read(host):
+        async with host.api.subscribe("orders") as messages:
+            while not goes_on:
+                await anyio.sleep(1)
+            try:
+                async for message in messages:
+                    got.append(message.payload)
+            except OverloadedError as error:
+                got.append(error)
+
+    async def fill(node):
+        with suppress(OverloadedError):
+            for number in range(5 * ROOM):
+                await node.publish("orders", number, at_least_once=True, timeout=1)
+        await node.publish("other", 1, at_least_once=True, allow_no_receivers=True, timeout=1)
+        return number
+
+    reader.run(read)
+    federation.world.run(2)
+    assert ROOM // 4 < federation.call(federation.hubs[0], fill) < 2 * ROOM
+    federation.world.run(70)
+    federation.call(
+        federation.hubs[0], lambda it: it.publish("orders", -1, at_least_once=True, allow_no_receivers=True)
+    )
+    goes_on.append(True)
+    assert federation.wait(lambda: got and isinstance(got[-1], OverloadedError), 10)
+    assert got[:3] == [0, 1, 2]
