@@ -10,7 +10,7 @@ PAGE = (ROOT / "docs" / "TROUBLESHOOTING.md").read_text(encoding="utf-8")
 MESSAGES = re.findall(r"^\| `(.+?)` \| ", PAGE.partition("## Read the logs")[0], re.MULTILINE)
 
 NODE = "mpreg run --set node.region=eu --set network.listen_host=127.0.0.2 --node-id"
-ABOVE = "--parent-hub us --set federation.peers.us=127.0.0.1"
+ABOVE = "--parent-hub us --set federation.peers.us=127.0.0.1 --set node.storage=memory"
 SECRET = "--set security.authentication.secret_key=0123456789abcdef0123456789abcdef"
 ROLE = f'{SECRET} --set "security.authorization.roles={{blog: {{call: [pay]}}}}"'
 TLS = (
@@ -60,6 +60,12 @@ PROVOKED_BY = {
         "sh -c 'mkdir -p data/later && echo 99 > data/later/format && echo marked' # marked",
         f"{NODE} later --hub-tier global --set node.data_dir=data",
     ],
+    "expected no data of pool": [
+        f"{NODE} moved --hub-tier regional --set node.data_dir=data &",
+        "mpreg state put a 1 --scope region --api http://127.0.0.2:8080 # a",
+        "kill",
+        f"{NODE} moved --hub-tier regional --set node.data_dir=data --set node.region=us",
+    ],
     "unknown key": [f"{NODE} a --set node.hub_teir=local"],
     "unknown ... strategy": [f"{NODE} a --set gossip.strategy=hybird"],
     "expected a loopback address, because no auth": ["mpreg run --set network.listen_host=192.0.2.1"],
@@ -73,8 +79,8 @@ PROVOKED_BY = {
     "expected federation": [f"{NODE} other --hub-tier regional {ABOVE} --set federation.name=other &"],
     "name a hub": [f"{NODE} low --hub-tier local {ABOVE} &"],
     "id_in_use": [
-        f"{NODE} twin --hub-tier regional {ABOVE} &",
-        f"{NODE} twin --hub-tier regional {ABOVE} --set network.listen_host=127.0.0.3 --set node.storage=memory &",
+        f"{NODE} twin --hub-tier regional --set node.region=twin {ABOVE} &",
+        f"{NODE} twin --hub-tier regional --set node.region=twin {ABOVE} --set network.listen_host=127.0.0.3 &",
     ],
     "no connection": [
         "mpreg tls ca create # ca.pem",
@@ -85,7 +91,7 @@ PROVOKED_BY = {
         f"{NODE} alien --hub-tier regional --parent-hub own --set federation.peers.own=127.0.0.2 "
         f"--set network.listen_host=127.0.0.3 {ALIEN} &",
     ],
-    "... runs": [f"{NODE} phi --hub-tier regional {ABOVE} --plugins phi &", "mpreg health"],
+    "... runs": [f"{NODE} phi --hub-tier regional --set node.region=phi {ABOVE} --plugins phi &", "mpreg health"],
     "no known instance": ["mpreg request nobody 1"],
     "... cannot be served": [
         "mpreg instances register ill --service ill --status unhealthy # ill",
@@ -98,13 +104,13 @@ PROVOKED_BY = {
     "timeout": ["mpreg serve slow -- sleep 3 &", "mpreg request slow 1 --timeout 0.5"],
     "no hub answers in": [f'python -c "{CLIENT}"'],
     "timed out without": [
-        f"{NODE} voter --hub-tier regional {ABOVE} &",
+        f"{NODE} voter --hub-tier regional --set node.region=voter {ABOVE} &",
         "mpreg propose voters 1 # 2 of 2",
         "kill",
         "mpreg state put a 1 --consistency linearizable",
     ],
     "... of the voters": [
-        f"{NODE} voter --hub-tier regional {ABOVE} &",
+        f"{NODE} voter --hub-tier regional --set node.region=voter {ABOVE} &",
         "mpreg propose voters 1 # 2 of 2",
         "kill",
         "mpreg health",
