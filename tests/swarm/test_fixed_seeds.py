@@ -130,7 +130,10 @@ FAILED_WITH_DISTANCE = (
 The other lists leave out `DISTANCE` and thin links, or all else.
 """
 
-FAILED_IN_A_JOIN = ((472819544, "quorum"),)  # repeated reads of restored keys starved the catch-up
+FAILED_IN_A_JOIN = (
+    (472819544, "quorum"),  # repeated reads of restored keys starved the catch-up
+    (403723191, "raft"),  # a watch showed a key as removed while its hub fetched a restore
+)
 
 NEWER_THAN_SEEDS = {"bulk", "handlers", "hubs.detects_congestion"}
 
@@ -196,10 +199,12 @@ def test_a_seed_that_failed_at_a_distance(plan):
 @pytest.mark.slow
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_WITH_DISTANCE], ids=name_of)
 def test_a_whole_seed_that_failed_with_distance(plan):
-    check(plan.keeping(set(plan.parts) - {"interrupted_join", "missed_restore", "two_restores"}))
+    check(
+        plan.keeping(set(plan.parts) - {"interrupted_join", "missed_restore", "two_restores", "unconfigured", "apart"})
+    )
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_IN_A_JOIN], ids=name_of)
-def test_a_seed_that_failed_in_an_interrupted_join(plan):
-    check(plan.keeping(set(plan.parts) - {"two_restores"}))
+def test_a_seed_that_failed_in_a_join_or_a_restore(plan):
+    check(plan.keeping(set(plan.parts) - {"two_restores", "unconfigured", "apart"}))

@@ -11,11 +11,13 @@ from mpreg_client.runtime.timers import OneShot, one_shots
 from mpreg_client.wire.services import Rank, WatchAnswer, WatchCall
 from mpreg_core.api.state import StateChange
 from mpreg_core.contracts.events import StateChanged
-from mpreg_core.errors import CompactedError
+from mpreg_core.errors import CompactedError, UnavailableError
 from mpreg_node.api.events.ring import rest_s
 from mpreg_node.api.rpc import fitting
 from mpreg_node.api.state.watch_catchup import CatchUp, Span, rank_of
 from mpreg_node.crdt.clock import COUNTER_BITS
+from mpreg_node.crdt.history import Change
+from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.policies import entry_of
 from mpreg_node.features.node_core import NodeCore
 
@@ -90,6 +92,8 @@ class Watchers:
     def _current(self, call: WatchCall, span: Span, shows: Shows) -> WatchAnswer:
         """Return the current entry of a key, or the next page of a prefix."""
         store, life = self._core.replication.store, self.life
+        if call.seen is not None:
+            self._check_restored(span.full, is_prefix=call.is_prefix)
         if not call.is_prefix:
             ranks = [rank_of(payload) for _, payload in self._catch_up.versions(span)]
             return WatchAnswer(life, store.revision, store.entry(span.full), ranks=ranks)
@@ -131,9 +135,24 @@ class Watchers:
         for change in replication.store.history.since(after):
             key, revision = change.full, change.revision
             is_watched = key == full or (call.is_prefix and key.scope == full.scope and key.path.startswith(full.path))
-            if is_watched and (shows is None or shows(key.key)):
+            if is_watched and (shows is None or shows(key.key)) and not self._is_replaced(change):
                 entry = None if change.deleted else entry_of(key, change.payload, revision, policies)
                 yield StateChange(revision, key.key, call.scope, entry), rank_of(change.payload)
+
+    def _is_replaced(self, change: Change) -> bool:
+        """True if a restore has dropped a key only to write it again. Raises `UnavailableError` until that is known."""
+        if change.payload:
+            return False
+        if self._core.replication.store.entry(change.full) is not None:
+            return True
+        self._check_restored(change.full)
+        return False
+
+    def _check_restored(self, full: FullKey, *, is_prefix: bool = False) -> None:
+        """Raise `UnavailableError` if a key that is absent here may only be on its way from a restore."""
+        replication = self._core.replication
+        if replication.restores.is_incomplete(full) and (is_prefix or not replication.store.payload(full)):
+            raise UnavailableError("this node is still fetching the keys of a restore; retry", where=full.key)
 
     async def _changed(self, call: WatchCall, end: float) -> int:
         """Wait for a change of a key: its revision, or 0 if there is none in time."""
