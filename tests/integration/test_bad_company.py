@@ -36,7 +36,9 @@ def misfits(module_tools, hubs, tmp_path_factory):
 
     def start(*place, ports=None, **more):
         folder = tmp_path_factory.mktemp(place[0])
-        return tools.node(folder, config_of(tools, *place, **more), ports=ports or tools.free_ports()).start()
+        config = config_of(tools, *place, **more)
+        config["node"]["data_dir"] = str(folder)  # as on a machine of its own
+        return tools.node(folder, config, ports=ports or tools.free_ports()).start()
 
     lone = start(LONE, "global", "us-east")  # any other hub would name one that fits, and the node would join that
     twin = start("local-hub-twin", "local", "us-east", hubs[US])
@@ -105,4 +107,4 @@ def test_a_parent_that_does_not_answer_is_named_and_joined_once_it_is_there(hubs
     hub = misfits["start"]("regional-hub-x", "regional", "eu-west", hubs[GLOBAL], ports=absent)
     tools.until(lambda: node.answers("/readyz"), 30, "it joins the hub that has come")
     assert node.parent() == hub.id
-    assert node.get("/health")["status"] == "healthy"
+    tools.until(lambda: node.get("/health")["status"] == "healthy", 30, "their pool is founded")

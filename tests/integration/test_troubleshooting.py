@@ -61,9 +61,7 @@ PROVOKED_BY = {
         f"{NODE} later --hub-tier global --set node.data_dir=data",
     ],
     "expected no data of pool": [
-        f"{NODE} moved --hub-tier regional --set node.data_dir=data &",
-        "mpreg state put a 1 --scope region --api http://127.0.0.2:8080 # a",
-        "kill",
+        f"sh -c 'timeout 8 {NODE} moved --hub-tier regional --set node.data_dir=data; ls data/moved' # consensus",
         f"{NODE} moved --hub-tier regional --set node.data_dir=data --set node.region=us",
     ],
     "unknown key": [f"{NODE} a --set node.hub_teir=local"],
@@ -128,9 +126,9 @@ PROVOKED_BY = {
     ],
     "roles are not": [f"{NODE} own --hub-tier global {ROLE} --set security.authorization.enforce=false &", DOCTOR],
     "lost the hub": [
-        f"{NODE} above --hub-tier regional {ABOVE} &",
-        f"{NODE} below --hub-tier local --parent-hub above --set federation.peers.above=127.0.0.2 "
-        "--set network.listen_host=127.0.0.3 &",
+        f"{NODE} above --hub-tier regional --set node.region=above {ABOVE} &",
+        f"{NODE} below --hub-tier local --set node.region=above --parent-hub above "
+        "--set federation.peers.above=127.0.0.2 --set network.listen_host=127.0.0.3 &",
         "kill",
     ],
 }
