@@ -281,7 +281,7 @@ def backlog(fed):
 @pytest.mark.parametrize("limit", ["bytes", "pages"])
 def test_jobs_become_dead_letters_in_a_full_pool(fleet, monkeypatch, limit):
     if limit == "bytes":
-        monkeypatch.setattr(feature, "QueueOptions", partial(QueueOptions, max_bytes=3))
+        monkeypatch.setattr(feature, "QueueOptions", partial(QueueOptions, max_bytes=6))
     else:
         monkeypatch.setattr(job_index, "PLACES_MAX", 4)
     fed = region(fleet, clusters=0)

@@ -59,7 +59,7 @@ class Shop:
 
     def decide(self, key, value=None, at="global-1"):
         """Write by compare-and-swap; without a value, remove."""
-        how = {"gone": value is None, "exactly_next": True}
+        how = {"gone": value is None, "exactly_next": True, "converts": True}
         made = self.ask(
             at, lambda c, answer: c.decisions.propose(answer, "federation", key, value, 20 * NS_PER_S, **how)
         )
@@ -442,7 +442,7 @@ def test_a_forgotten_key_gets_a_higher_index_whatever_the_clock_of_its_proposer_
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_part_that_was_founded_apart_keeps_its_keys_when_it_meets_a_pool_that_has_compacted(engine):
     shop = Shop(engine)
-    shop.fleet.add("eu-west", "global", "eu-west", None, seed_hub="global-1")
+    shop.fleet.add("eu-west", "global", "eu-west", None, seed_hub="global-1", bootstrap_expect=1)
     shop.world.network.partition(("eu-west",))
     shop.world.run(30)
     assert shop.decide("apart", 1, at="eu-west").applied

@@ -80,7 +80,7 @@ def test_no_old_member_brings_newer_state_back(engine: tuple[str, ...], seed: in
     fleet.put("eu-west", "later", "new")
     world.command("eu-west", lambda core: core.replication.delete("removed later", "federation", None))
     for key in ("decided", "becomes decided", "decided later"):
-        assert decide(fleet, "eu-west", key, "new").applied
+        assert decide(fleet, "eu-west", key, "new", converts=True).applied
     world.run(3)
     away = rng.choice(["us-east", "eu-west", "ap-south"])
     below = [node for node in fleet.alive() if node.startswith(away)]

@@ -12,6 +12,7 @@ from mpreg_node.crdt import tombstones
 
 FIRST, SECOND, THIRD = HUBS
 SCOPE = "region"
+EVENTUAL = {"scope": SCOPE, "consistency": "eventual"}
 
 
 @pytest.fixture
@@ -109,7 +110,7 @@ def test_a_node_catches_up_with_removals_whose_tombstones_are_forgotten(day, mon
 @pytest.mark.slow
 def test_a_node_whose_store_refuses_what_it_reads_has_not_caught_up(day, monkeypatch):
     day.world.crash(SECOND)
-    done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
+    done(day, at(day, FIRST).put("k/1", 1, **EVENTUAL))
     day.run(1)
     monkeypatch.setattr("mpreg_core.limits.STATE_BYTES_MAX", 1)
     day.world.start(SECOND)
@@ -120,12 +121,12 @@ def test_a_node_whose_store_refuses_what_it_reads_has_not_caught_up(day, monkeyp
 
 @pytest.mark.slow
 def test_eventual_keys_are_watched_on_at_the_last_hub_if_it_has_what_the_watch_saw(day):
-    done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
+    done(day, at(day, FIRST).put("k/1", 1, **EVENTUAL))
     watch = Watching(day, FIRST)
     watch.move(THIRD)
     day.world.crash(FIRST)
     day.world.crash(SECOND)
-    done(day, at(day, THIRD).put("k/1", 2, scope=SCOPE))
+    done(day, at(day, THIRD).put("k/1", 2, **EVENTUAL))
     day.run(5)
     assert (watch.values, watch.changes) == ([1, 2], [("k/1", 1), ("k/1", 2)])
 
@@ -135,17 +136,17 @@ def test_eventual_writes_that_only_a_lost_hub_has_are_not_taken_back_at_once(day
     monkeypatch.setattr(watching, "SETTLED_MS", 20_000)
     keys = at(day, THIRD)
     for key in ("k/0", "k/1"):
-        done(day, keys.put(key, 1, scope=SCOPE))
+        done(day, keys.put(key, 1, **EVENTUAL))
     watch = Watching(day, THIRD)
     day.world.network.partition([THIRD])
     done(day, keys.delete("k/0", scope=SCOPE))
     for key in ("k/1", "k/2"):
-        done(day, keys.put(key, 2, scope=SCOPE))
+        done(day, keys.put(key, 2, **EVENTUAL))
     day.run(0.5)
     seen = list(watch.changes)
     watch.move(FIRST)
     day.world.crash(THIRD)
-    done(day, at(day, FIRST).put("k/3", 3, scope=SCOPE))
+    done(day, at(day, FIRST).put("k/3", 3, **EVENTUAL))
     day.run(10)
     assert (watch.values, watch.changes) == ([1, 2], [*seen, ("k/3", 3)])
     day.run(40)
@@ -155,11 +156,11 @@ def test_eventual_writes_that_only_a_lost_hub_has_are_not_taken_back_at_once(day
 @pytest.mark.slow
 def test_a_removal_is_shown_though_the_new_hub_never_had_the_value(day):
     keys = at(day, THIRD)
-    done(day, keys.put("k/1", 1, scope=SCOPE))
+    done(day, keys.put("k/1", 1, **EVENTUAL))
     done(day, keys.delete("k/1", scope=SCOPE))
     day.run(1)
     day.world.network.partition([THIRD])
-    done(day, keys.put("k/1", 2, scope=SCOPE))
+    done(day, keys.put("k/1", 2, **EVENTUAL))
     watch = Watching(day, THIRD)
     watch.move(FIRST)
     day.world.pause(THIRD)
@@ -188,11 +189,11 @@ def start_alone_ahead(day, node, ahead_s):
 @pytest.mark.slow
 def test_a_write_that_gets_a_new_stamp_is_shown_once(day):
     start_alone_ahead(day, THIRD, 2 * 86_400)
-    done(day, at(day, THIRD).put("k/1", 1, scope=SCOPE))
+    done(day, at(day, THIRD).put("k/1", 1, **EVENTUAL))
     watch = Watching(day, THIRD)
     day.world.network.heal()
     day.run(30, until=lambda: day.world.nodes[FIRST].core.replication.list("k", SCOPE))
-    done(day, at(day, FIRST).put("k/1", 2, scope=SCOPE))
+    done(day, at(day, FIRST).put("k/1", 2, **EVENTUAL))
     day.run(2)
     assert (watch.values, watch.changes) == ([1, 2], [("k/1", 1), ("k/1", 2)])
 
@@ -203,10 +204,10 @@ def test_a_write_that_gets_a_new_stamp_is_shown_once(day):
 def test_a_stamp_from_the_future_holds_a_watch_back_for_a_limited_time(day, returns, has_older, monkeypatch):
     monkeypatch.setattr("mpreg_client.keys.watch_progress.HOLD_S", 20)
     if has_older:
-        done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
+        done(day, at(day, FIRST).put("k/1", 1, **EVENTUAL))
         day.run(1)
     start_alone_ahead(day, THIRD, 3_600)
-    done(day, at(day, THIRD).put("k/1", 2, scope=SCOPE))
+    done(day, at(day, THIRD).put("k/1", 2, **EVENTUAL))
     watch = Watching(day, THIRD)
     watch.move(SECOND)
     day.world.crash(THIRD)

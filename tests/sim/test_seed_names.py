@@ -87,7 +87,7 @@ def test_nothing_is_decided_until_the_expected_hubs_have_met(fleet, engine):
     assert not commits(fed, "g1")
     assert not commits(fed, "g2")
     assert "found 2 of the 3 global hubs" in fed.world.nodes["g1"].core.state.stacks["global"].undecided()
-    assert "bootstrap_expect" in fed.world.nodes["eu"].core.joining.refusal
+    assert "waits for other hubs" in fed.world.nodes["eu"].core.state.stacks["global"].undecided()
     started(fed, HUBS[2:], bootstrap_expect=3).world.run(20)
     assert all(commits(fed, hub) for hub in HUBS)
     assert pool_at(fed, "g1") == {*HUBS, "eu", "ap"}

@@ -111,7 +111,7 @@ def test_a_full_queue_is_reported_and_then_refuses_only_its_own_topics(federatio
             federation.world.run(1)
 
     for host in (top, federation.hubs[-1]):
-        with pytest.raises(OverloadedError, match=r"a queue that is bound to 'orders\.paid'"):
+        with pytest.raises(OverloadedError, match=r"'orders\.paid', because .* a queue that is bound to it"):
             fill(host)
         publish(host, 0, "news")
         assert take(top, "federation", 1, "press") == [0]

@@ -137,7 +137,7 @@ def test_a_later_repair_of_gossip_puts_no_restore_in_doubt(federation, tmp_path)
     federation.world.run(20)
     cut_off(federation, others[:1], federation.world.network.block)
     for (key, value), hub in zip(VALUES.items(), cycle(others)):
-        federation.call(hub, lambda node, key=key, value=value: node.state.put(key, value))
+        federation.call(hub, lambda node, key=key, value=value: node.state.put(key, value, consistency="eventual"))
     federation.world.run(30)
     federation.limit(others[0], MBIT_S)
     cut_off(federation, others[:1], federation.world.network.unblock)

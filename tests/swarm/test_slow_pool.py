@@ -227,7 +227,8 @@ def test_a_leader_keeps_its_lease_during_its_own_import(federation, verb):
 def test_the_eventual_writes_that_fit_into_the_send_buffer_share_their_syncs(federation):
     client = connected(federation, "importer", federation.hubs[0])
     slow_down(federation, 1)
-    puts = [client.process.spawn(partial(client.api.state.put, f"import/{it}", "x" * 200_000)) for it in range(40)]
+    put = partial(client.api.state.put, value="x" * 200_000, consistency="eventual")
+    puts = [client.process.spawn(partial(put, f"import/{it}")) for it in range(40)]
     assert federation.wait(lambda: all(it.done() for it in puts), 3)
 
 
@@ -244,7 +245,8 @@ def test_large_writes_without_a_quorum_hold_up_no_eventual_ones(federation):
     for number in range(50):
         client.process.spawn(partial(put, number))
     federation.world.run(0.1)
-    assert federation.call(client, lambda api: api.state.put("other", "x" * 200_000, timeout=0.5)).key == "other"
+    how = {"consistency": "eventual", "timeout": 0.5}
+    assert federation.call(client, lambda api: api.state.put("other", "x" * 200_000, **how)).key == "other"
 
 
 @pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1"), ("quorum", "planet:1")])

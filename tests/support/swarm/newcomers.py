@@ -72,7 +72,8 @@ def _write(federation: Federation, rng: Random, prefix: str, count: int, value_b
 def newcomer(federation: Federation, name: str, *, is_global: bool = False) -> NodeHost:
     """A further hub of the pool that decides. It is not started. Only a global one is in that pool without a parent."""
     parent = federation.deciders[0]
-    tier, region = ("local", parent.region) if federation.scope == "region" else ("regional", "us-west")
+    own = ("us-west", "eu-north", "af-south")[len(federation.newcomers)]  # a region has one regional hub
+    tier, region = ("local", parent.region) if federation.scope == "region" else ("regional", own)
     hub = federation.node(name, "global", region) if is_global else federation.node(name, tier, region, parent)
     federation.newcomers.append(hub)
     return hub

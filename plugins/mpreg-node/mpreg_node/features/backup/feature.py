@@ -196,7 +196,8 @@ class Backup(Feature):
             if me in stack.counted():
                 self.complete(self.restores(pool))
                 return
-        gone = sorted({*stack.voters.ids} - present)
+        failed = (it.member.id for it in stack.table if it.member.status == "failed")
+        gone = sorted({*(failed if stack.awaited() else stack.voters.ids)} - present)
         if gone and not stack.counted() and not (others and stack.has_majority()):
             where = f"start {', '.join(gone[:NAMED])} again, or first give up their decisions with `mpreg force-leave`"
         elif able := others or sorted(node for node, was_receiving in lacking.items() if was_receiving):

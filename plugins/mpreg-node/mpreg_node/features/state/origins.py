@@ -10,6 +10,9 @@ from mpreg_node.crdt.registers import Decision
 from mpreg_node.crdt.version import Version
 from mpreg_node.kernel.pool_stack import PoolStack
 
+UNFOUNDED = "0"
+"""The mark of a proposal whose engine had no origin yet. Any engine may have decided it."""
+
 
 def horizon_of(stack: PoolStack | None) -> Horizon | None:
     """The horizon of a pool's engine, if that runs at this node and compacts."""
@@ -21,7 +24,7 @@ def horizon_of(stack: PoolStack | None) -> Horizon | None:
 
 def marked(proposal: str, horizon: Horizon | None) -> str:
     """The id of a proposal to the engine with this horizon."""
-    return f"{proposal}.{horizon.origin:x}" if horizon is not None and horizon.origin else proposal
+    return f"{proposal}.{horizon.origin:x}" if horizon is not None else proposal
 
 
 def stem_of(proposal: str) -> str:
@@ -39,5 +42,5 @@ def is_decided_by(version: Version, horizon: Horizon) -> bool:
 
 
 def mark_of(proposal: str) -> str:
-    """The mark in the id of a proposal; empty if its engine has no origin."""
+    """The mark in the id of a proposal; empty if its engine has no horizon, as an external system."""
     return proposal.rpartition("-")[2].partition(".")[2]

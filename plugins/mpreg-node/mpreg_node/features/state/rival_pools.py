@@ -10,6 +10,9 @@ clock, so the later write would win, whichever pool made it. Three rules prevent
 In each case the key is contested. After a read barrier, the member decides the engine's value again, above the other
 index, so that all replicas take it. The other value goes to `lost_values.py`.
 
+Rule 1 also applies in the engine that is about to be discarded, and two engines that both decided again would never stop.
+So a member that has only refused a value leaves the key to the other rules for `MERGE_NS`.
+
 A swap also brings decisions of another engine. Those arrive through the engine before the barrier ends.
 """
 
@@ -27,7 +30,7 @@ from mpreg_node.crdt.restore import PRESENT
 from mpreg_node.crdt.version import Version
 from mpreg_node.features.state.decisions import DecisionMade, Decisions, Decree, ReadReady
 from mpreg_node.features.state.lost_values import LostValues
-from mpreg_node.features.state.origins import horizon_of, mark_of, marked
+from mpreg_node.features.state.origins import UNFOUNDED, horizon_of, mark_of, marked
 from mpreg_node.features.state.replication import Replication
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -36,6 +39,9 @@ from mpreg_node.kernel.timers import Timer
 
 ROUND_NS = 2 * NS_PER_S
 """Interval of the read barriers. Before the first, the engines have time to merge."""
+
+MERGE_NS = 90 * NS_PER_S
+"""Engines that can reach each other have merged by then, also after a recovery."""
 
 TIMEOUT_NS = 5 * NS_PER_S
 
@@ -47,6 +53,7 @@ class RivalPools(Feature, Timer):
     """`_discarded` has the decisions from before an engine was discarded, and `_contested` the losing ones, by pool.
 
     `_overtaken` has the engine's last version of the keys that hold a later decision of another engine.
+    `_ripe_ns` has the time from which a contested key is decided again.
     """
 
     def __init__(self, state: NodeState, replication: Replication, decisions: Decisions, lost: LostValues) -> None:
@@ -58,6 +65,7 @@ class RivalPools(Feature, Timer):
         self._discarded: dict[PoolId, dict[FullKey, Decision]] = {}
         self._contested: dict[PoolId, dict[FullKey, Decision]] = {}
         self._overtaken: dict[FullKey, Version] = {}
+        self._ripe_ns: dict[FullKey, int] = {}
         self._reading: set[PoolId] = set()
         self._store.is_rival = self._is_rival
         decisions.before_apply = self._before_apply
@@ -70,10 +78,11 @@ class RivalPools(Feature, Timer):
             return False
         own_mark = mark_of(marked("", horizon_of(stack)))
         if is_held := stack.consensus.machine.holds(full.path) or mark_of(held.proposal) == own_mark:
-            self._contest(full, other)
+            self._contest(full, other, MERGE_NS)
         return bool(is_held)
 
-    def _contest(self, full: FullKey, losing: Decision) -> None:
+    def _contest(self, full: FullKey, losing: Decision, wait_ns: int = 0) -> None:
+        self._ripe_ns[full] = min(self._ripe_ns.get(full, NEVER_NS), self._state.now_ns + wait_ns)
         contested = self._contested.setdefault(full.pool, {})
         contested[full] = contested.get(full, losing).merge(losing)
         self.due_ns = min(self.due_ns, self._state.now_ns + ROUND_NS)
@@ -85,6 +94,7 @@ class RivalPools(Feature, Timer):
         self._store.unsaved.update(dict.fromkeys(own))
         for full in self._contested.pop(stack.pool, ()):
             self._overtaken.pop(full, None)
+            del self._ripe_ns[full]
         self.due_ns = min(self.due_ns, self._state.now_ns + ROUND_NS)
 
     def _before_apply(self, stack: PoolStack, full: FullKey, decided: Decision, decree: Decree) -> None:
@@ -122,7 +132,9 @@ class RivalPools(Feature, Timer):
         pools.intersection_update(self._state.deciding)
         self.due_ns = self._state.now_ns + ROUND_NS if pools else NEVER_NS
         for pool in sorted(pools - self._reading):
-            keys = list(islice(self._contested.get(pool, ()), BATCH))
+            ripe = (full for full in self._contested.get(pool, ()) if self._ripe_ns[full] <= self._state.now_ns)
+            if not (keys := list(islice(ripe, BATCH))) and pool not in self._discarded:
+                continue
             with suppress(MpregError):  # the next round tries again
                 self._decisions.read(partial(self._reassert, pool, keys), "pool", TIMEOUT_NS, pool)
                 self._reading.add(pool)
@@ -136,7 +148,7 @@ class RivalPools(Feature, Timer):
                 self._put_back(full, decided)
             held = self._store.state(full)
             if not isinstance(held, Decision) or held.newest > losing.newest or held == losing:
-                del contested[full]
+                del contested[full], self._ripe_ns[full]
                 continue
             with suppress(MpregError):
                 on_decided = partial(self._on_reasserted, full, losing, held)
@@ -148,11 +160,10 @@ class RivalPools(Feature, Timer):
 
 
 def _are_of_one_engine(one: Decision, other: Decision) -> bool:
-    """A proposal that waited for its pool's founding has no mark, so it may be of any engine."""
-    return one.proposal == other.proposal or mark_of(one.proposal) == mark_of(other.proposal) != ""
+    return one.proposal == other.proposal or mark_of(one.proposal) == mark_of(other.proposal) != UNFOUNDED
 
 
 def _may_be_foreign(stack: PoolStack, full: FullKey, later: Decision, earlier: Decision) -> bool:
     if _are_of_one_engine(later, earlier) or full.key in PRESENT or (horizon := horizon_of(stack)) is None:
         return False
-    return bool(horizon.origin) and mark_of(later.proposal) != mark_of(marked("", horizon))
+    return bool(horizon.origin) and mark_of(later.proposal) not in ("", mark_of(marked("", horizon)))

@@ -53,10 +53,12 @@ class NamedHubs:
         """Return how many of the named global hubs are in the pool, with this one, and the others. Query those."""
         state, present = self._state, {member.id: member for member in stack.table.present()}
         listening = {_endpoint(member.address): member for member in present.values()}
+        gone = (it.member for it in stack.table if it.member.status == "left" and not it.member.draining)
+        removed = {_endpoint(member.address) for member in gone}.difference(listening)  # by `mpreg force-leave`
         met, missing = {state.id}, dict[str, None]()
         self._joining.names.refresh()
         for address in self.addresses:
-            for at in self._endpoints(address, listening):
+            for at in (at for at in self._endpoints(address, listening) if at not in removed):
                 here = self._found.get(at)
                 member = listening.get(at) or (here.member if here is not None and self._is_related(here) else None)
                 if member is None and here is None:
