@@ -119,6 +119,7 @@ class Member(Struct, frozen=True, array_like=True, kw_only=True):
     stands_by_for: NodeId | None = None  # if that hub fails, this one leads its pool; until then it leads none
     proof: bytes = b""  # shows that the member itself says that it drains or leaves (`kernel/record_trust.py`)
     founding: Founding = ""  # set while the pool that this hub leads has never had voters
+    acts_for: NodeId | None = None  # this standby has taken that hub's pool over
 
     def leads(self, tier: PoolTier) -> bool:
         """True if this member leads a pool of this tier. A hub that only stands by leads none."""

@@ -142,7 +142,7 @@ async def test_without_a_quorum_only_what_is_here_can_be_read_and_each_call_ends
             assert (open_.value.decision.status, open_.value.definite) == ("timeout", False)
             asked = {"key": "k", "value": 2, "scope": "federation", "timeout": 0.2}
             assert (await g.request("mpreg.propose", asked)).payload["status"] == "timeout"
-            assert (await g.state.get("k")).value == 1
+            assert (await g.state.get("k", consistency="eventual")).value == 1
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ async def test_a_revoked_node_is_cut_off_and_the_others_go_on(node, files, tmp_p
     crl = files.revoked(tmp_path)
 
     def secured(name, tier, above=None):
-        return node(name, tier, "us", above=above, security=files.security(name, crl_file=crl), **QUICK)
+        return node(name, tier, name, above=above, security=files.security(name, crl_file=crl), **QUICK)
 
     above = secured("g", "global")
     async with (

@@ -66,8 +66,8 @@ async def test_a_long_list_comes_in_several_answers(node, monkeypatch):
     async with hub_and_client(node) as (hub, client):
         for number in range(12):
             await hub.state.put(f"k/{number:02}", number, scope="pool")
-            await hub.state.put(f"k/{number:02}", number, scope="region")
-        await hub.state.put("other", 1)
+            await hub.state.put(f"k/{number:02}", number, scope="region", consistency="eventual")
+        await hub.state.put("other", 1, consistency="eventual")
         found = await client.state.list("k/")
         assert found == hub.state.list("k/")[0]
         assert len(found) == 24
@@ -100,8 +100,8 @@ async def test_a_pool_decides_what_a_client_proposes(node):
 @pytest.mark.slow
 async def test_a_client_hears_what_happens_at_its_hub(node):
     async with hub_and_client(node) as (hub, client), client.events() as events:
-        await hub.state.put("a", 1, scope="pool")
-        await hub.state.put("b", 2, scope="pool")
+        await hub.state.put("a", 1, scope="pool", consistency="eventual")
+        await hub.state.put("b", 2, scope="pool", consistency="eventual")
         with anyio.fail_after(5):
             seen = [await anext(events), await anext(events)]
         assert [(each.node, each.event["type"], each.event["key"]) for each in seen] == [

@@ -279,7 +279,7 @@ async def test_a_counter_counts_what_all_add(node):
         assert await client.counter("hits").get() == 4
         with pytest.raises(InvalidInputError, match="expected an integer"):
             await client.counter("hits").add("many")
-        await client.state.put("name", "ann")
+        await client.state.put("name", "ann", consistency="eventual")
         with pytest.raises(InvalidInputError, match="name: expected a value of type int, got 'ann'"):
             await client.counter("name").get()
 

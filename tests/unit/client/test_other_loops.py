@@ -137,7 +137,7 @@ async def test_a_node_in_memory_refuses_only_what_needs_its_peers(node):
     async with (hub := node("hub", "global", "us")) as running, node("below", "regional", "us", above=hub):
         await until(lambda: any(it.member.id == "below" for it in running.members()))
         with ThreadPoolExecutor() as threads:  # the node's loop stands still meanwhile
-            threads.submit(anyio.run, running.state.put, "k", 1).result()
+            threads.submit(anyio.run, partial(running.state.put, "k", 1, consistency="eventual")).result()
         await refused(partial(running.propose, "p", 1))
 
 

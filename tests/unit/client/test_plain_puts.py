@@ -109,12 +109,12 @@ async def test_puts_are_refused_while_the_disk_is_full_and_taken_again_afterward
     async with connected(hub := node("g", "global", "us", durable=True)) as (g, client, handled):
         with monkeypatch.context() as patch:
             patch.setattr(hub.driver.journal, "_write", full)
-            await outcome_of(client.state.put("first", 1, timeout=0.01))
+            await outcome_of(client.state.put("first", 1, timeout=0.01, consistency="eventual"))
             await until(lambda: hub.driver.journal.failure)
             with pytest.raises(UnavailableError, match="the disk is not writable: No space left") as refused:
-                await client.state.put("refused", 1)
+                await client.state.put("refused", 1, consistency="eventual")
         await until(lambda: not hub.driver.journal.failure)
-        await client.state.put("taken", 1)
+        await client.state.put("taken", 1, consistency="eventual")
         assert (refused.value.definite, handled) == (True, [])
         with pytest.raises(NotFoundError):
             await g.state.get("refused")

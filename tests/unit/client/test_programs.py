@@ -112,7 +112,7 @@ async def test_a_program_puts_jobs_and_does_them(node, capsys):
 
 @pytest.mark.slow
 async def test_a_program_that_is_not_async_asks(node, capsys):
-    async with node("hub", "local", "us") as hub:
+    async with node("hub", "global", "us") as hub:
         await hub.serve("billing.total", total)
         await anyio.to_thread.run_sync(main_of("report.py"), str(hub.status().node.routing))
     assert capsys.readouterr().out == "3\n"

@@ -89,8 +89,8 @@ async def test_a_value_of_another_type_is_told_with_the_key(node):
 async def test_a_watch_goes_on_at_another_hub_and_misses_no_last_value(node):
     first, second = node("first", "local", "us"), node("second", "local", "us")
     async with second as other, first as running:
-        await other.state.put("k", 2, scope="region")
-        await running.state.put("k", 1, scope="region")
+        await other.state.put("k", 2, scope="region", consistency="eventual")
+        await running.state.put("k", 1, scope="region", consistency="eventual")
         async with Client(port_of(first)) as client:
             client._selector._addresses.append(("127.0.0.1", second.endpoints["routing"].port))
             watch = client.state.watch("k", int, scope="region")

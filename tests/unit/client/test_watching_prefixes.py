@@ -68,8 +68,8 @@ async def test_a_watch_of_a_prefix_goes_on_at_another_hub_and_misses_no_removal(
     first, second = node("first", "local", "us"), node("second", "local", "us")
     async with second as other, first as running:
         for key in ("a/1", "a/2", "a/3"):
-            await running.state.put(key, 1, scope="region")
-        await other.state.put("a/4", 4, scope="region")
+            await running.state.put(key, 1, scope="region", consistency="eventual")
+        await other.state.put("a/4", 4, scope="region", consistency="eventual")
         async with Client(port_of(first)) as client:
             client._selector._addresses.append(("127.0.0.1", second.endpoints["routing"].port))
             watch = client.state.watch_prefix("a/", int, scope="region")

@@ -77,8 +77,8 @@ async def test_an_eventual_write_loses_at_a_hub_that_has_not_heard_of_the_later_
         node("b", "global", "us") as b,
         Client(port_of(one)) as client,
     ):
-        call = await lost(client, lambda keys: keys.put("k", "stale"))
-        await client.state.put("k", "later")
+        call = await lost(client, lambda keys: keys.put("k", "stale", consistency="eventual"))
+        await client.state.put("k", "later", consistency="eventual")
         await b.keys.write(call)
         full = a._core.replication.scopes.full("federation", "k")
         with b._driver.step() as core:

@@ -258,6 +258,7 @@ class NodeState:
             network=self.network,
             home=self.home_hub,
             stands_by_for=settings.stands_by_for if self.stands_by else None,
+            acts_for=None if self.stands_by else settings.stands_by_for,
             founding=self.founding,
         )
 

@@ -77,7 +77,7 @@ def test_who_publishes_what_nobody_takes_leaves_room_for_the_messages_of_others(
     shop.core.clients.sessions[ME].identity = Identity("ops", "operator")
 
     def is_refused(client):
-        answers = shop.hears(client, Publish(9, "jobs.1", b"1", at_least_once=True))
+        answers = shop.hears(client, Publish(9, f"jobs.{client.port}", b"1", at_least_once=True, wait_ms=0))
         return "overloaded" in [each.code for _, each in answers if isinstance(each, Done)]
 
     while not is_refused(ME):

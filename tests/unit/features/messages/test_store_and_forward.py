@@ -35,13 +35,13 @@ def subscribe(fed, node, pattern, queue=""):
     fed.world.run(0.5)
 
 
-def publish(fed, node, topic, payload=b"1", *, at_least_once=True):
+def publish(fed, node, topic, payload=b"1", *, at_least_once=True, **how):
     """Publish; gives a list that is filled once the message is safe or refused."""
     told = []
 
     def act(core):
         if at_least_once:
-            core.messages.publish_to_receivers(topic, payload, told.append, allow_no_receivers=True)
+            core.messages.publish_to_receivers(topic, payload, told.append, allow_no_receivers=True, **how)
         else:
             core.messages.publish(topic, payload)
 
@@ -50,7 +50,7 @@ def publish(fed, node, topic, payload=b"1", *, at_least_once=True):
 
 
 def is_refused(fed, node, topic):
-    return [type(each) for each in publish(fed, node, topic)] == [OverloadedError]
+    return [type(each) for each in publish(fed, node, topic, wait_ns=0)] == [OverloadedError]
 
 
 def came(fed, node):
@@ -273,9 +273,10 @@ def test_a_full_node_has_room_again_when_those_that_its_messages_wait_for_have_d
         publish(fed, "c-us-1-1", f"orders.{number}")
     fed.world.run(0.5)
     hub = fed.world.nodes["r-us"].core.messages.custody
-    assert not hub.has_room(1), "nobody is known to be dead yet"
+    record = next(iter(hub.kept)).kept.record
+    assert not hub.has_room(record), "nobody is known to be dead yet"
     fed.world.run(10)
-    assert hub.has_room(1)
+    assert hub.has_room(record)
 
 
 @pytest.mark.slow

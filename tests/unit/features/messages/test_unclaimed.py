@@ -115,14 +115,16 @@ def test_if_the_node_is_full_when_somebody_comes_the_publisher_hears_it(fed, mon
     told = publish(fed, "l-us-1")
     monkeypatch.setattr(kept, "CUSTODY_MESSAGES_MAX", 0)
     subscribe(fed, "l-us-1", "jobs.*")
-    fed.world.run(0.1)
+    fed.world.run(WAIT_S + 0.1)
     assert [each.code for each in told] == ["overloaded"]
     assert came(fed, "l-us-1") == []
 
 
-def test_a_full_node_refuses_a_message_at_once_although_nobody_waits_for_it(fed, monkeypatch):
+def test_a_full_node_refuses_a_message_although_nobody_waits_for_it(fed, monkeypatch):
     monkeypatch.setattr(kept, "CUSTODY_MESSAGES_MAX", 0)
-    assert [each.code for each in publish(fed, "l-us-1")] == ["overloaded"]
+    told = publish(fed, "l-us-1")
+    fed.world.run(WAIT_S + 0.1)
+    assert [each.code for each in told] == ["overloaded"]
 
 
 @pytest.mark.parametrize("node", ["l-us-2", "c-us-2-1"])

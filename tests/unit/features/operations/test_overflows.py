@@ -191,9 +191,9 @@ async def test_a_slow_subscriber_in_a_node_is_a_finding_and_a_line_in_the_log(no
 @pytest.mark.usefixtures("quick")
 async def test_a_slow_listener_to_events_is_a_finding(node, monkeypatch):
     async with node("hub", "local", "us") as hub, hub.events():
-        monkeypatch.setattr("mpreg_client.messages.message_feed.EVENT_QUEUE_MAX", 5)
+        monkeypatch.setattr("mpreg_client.messages.feeds.EVENT_QUEUE_MAX", 5)
         for number in range(8):
-            await hub.state.put("key", number)
+            await hub.state.put("key", number, consistency="eventual")
         await until(lambda: "(EVENT_QUEUE_MAX" in says(hub))
 
 

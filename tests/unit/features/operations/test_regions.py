@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.contracts.events import RegionContested, RegionDoubted
 from mpreg_node.features.operations.regions import REGION_KM_MAX, Regions
+from mpreg_node.kernel.hierarchy.founding import Founder
 from mpreg_node.kernel.member_table import MemberEntry
 
 
@@ -68,11 +69,13 @@ def test_a_node_whose_place_does_not_go_with_its_region_says_so_once(federation,
 
 
 @pytest.mark.slow
-def test_two_hubs_that_lead_one_region_are_told_of_in_both_once(federation):
+def test_two_hubs_that_lead_one_region_are_told_of_in_both_once(federation, monkeypatch):
     fed = federation()
     fed.grow()
-    fed.add("r-us-2", "regional", "us", "g")
-    fed.world.run_until(fed.complete, 10)
+    with monkeypatch.context() as patch:  # as a hub that has stored a pool of its own
+        patch.setattr(Founder, "prepare", lambda self: None)
+        fed.add("r-us-2", "regional", "us", "g")
+        fed.world.run_until(fed.complete, 10)
     fed.world.run(60)
     told = {
         name: [o.event.hub for o in fed.world.nodes[name].events if isinstance(o.event, RegionContested)]

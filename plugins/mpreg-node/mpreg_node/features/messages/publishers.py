@@ -34,9 +34,10 @@ class WaitingPublishers(Timer):
     def when_room(self, held: HeldMessage, publish: Callable[[], None]) -> None:
         """Call `publish` as soon as the message fits, after the earlier ones of its topic. Else refuse it."""
         topic, size = held.record.topic, held.record.size
+        is_full = self._count >= DELAYED_MESSAGES_MAX or 4 * (self._bytes + size) > CUSTODY_BYTES_MAX
         if topic not in self._delayed and not self._obstacle(held):
             publish()
-        elif self._count >= DELAYED_MESSAGES_MAX or 4 * (self._bytes + size) > CUSTODY_BYTES_MAX:
+        elif is_full or held.deadline_ns <= self._state.now_ns:
             self._refuse(held)
         else:
             self._delayed.setdefault(topic, deque()).append((held, publish))

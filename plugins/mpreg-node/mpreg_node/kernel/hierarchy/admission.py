@@ -152,7 +152,7 @@ def region_taken(stack: PoolStack, hub: Member) -> tuple[str, str, str] | None:
     if stack.tier != "global" or not (hub.founding and hub.leads("regional")):
         return None
     for other in (entry.member for entry in stack.table):
-        is_rival = other.id != hub.id and other.leads("regional") and other.region == hub.region
+        is_rival = hub.id not in (other.id, other.acts_for) and other.leads("regional") and other.region == hub.region
         is_older = other.status in ("alive", "suspect") and (other.started_ms, other.id) < (hub.started_ms, hub.id)
         if is_rival and (is_older if other.founding else other.status != "left" or other.draining):
             hint = f"set node.stands_by_for: {other.id}; if that is gone for good, run `mpreg force-leave {other.id}`"

@@ -114,5 +114,7 @@ class Founder(Timer):
             if not state.draining:
                 state.set_phase("joining", refusal[1])
             return refusal[1]
+        if standbys := [member.id for member in upper.table.present() if member.acts_for == state.id]:
+            return f"it waits for its standby {standbys[0]}, which has the pool of its region"
         has_one_hub = sum(member.leads("global") for member in upper.table.present()) == 1
         return upper.awaited() or ("" if has_one_hub or self._uplink.is_settled() else "it has just joined")
