@@ -45,7 +45,7 @@ def check_refuses(node, tools):
     storage = node.ask("GET", "/health")[1]["checks"]["storage"]
     assert "No space left on device" in str(storage["details"]["reasons"])
     assert "No space left on device" in node.log()
-    status, answer = node.ask("PUT", "/api/state/refused?scope=federation", {"value": 1, "consistency": "eventual"})
+    status, answer = node.ask("PUT", "/api/state/refused?scope=federation&consistency=eventual", {"value": 1})
     assert (status, answer["error"]["code"]) == (503, "unavailable")
     assert "No space left on device" in answer["error"]["message"]
     assert node.ask("GET", "/api/state/refused?scope=federation&consistency=eventual")[0] == 404

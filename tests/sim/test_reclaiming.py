@@ -20,6 +20,7 @@ from mpreg_node.features.state.decisions import DecisionMade, Decree, ReadReady
 from mpreg_node.features.state.origins import marked
 from mpreg_node.features.state.replication import item_key
 from mpreg_node.features.swap.record import Pick
+from mpreg_node.kernel.hierarchy.founding import Founder
 from mpreg_testkit import Fleet, installed_parts
 
 pytestmark = pytest.mark.slow
@@ -440,9 +441,10 @@ def test_a_forgotten_key_gets_a_higher_index_whatever_the_clock_of_its_proposer_
 
 
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
-def test_a_part_that_was_founded_apart_keeps_its_keys_when_it_meets_a_pool_that_has_compacted(engine):
+def test_a_part_that_was_founded_apart_keeps_its_keys_when_it_meets_a_pool_that_has_compacted(engine, monkeypatch):
     shop = Shop(engine)
-    shop.fleet.add("eu-west", "global", "eu-west", None, seed_hub="global-1", bootstrap_expect=1)
+    monkeypatch.setattr(Founder, "prepare", lambda self: None)  # as with `bootstrap_expect: 1`
+    shop.fleet.add("eu-west", "global", "eu-west", None, seed_hub="global-1")
     shop.world.network.partition(("eu-west",))
     shop.world.run(30)
     assert shop.decide("apart", 1, at="eu-west").applied

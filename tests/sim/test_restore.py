@@ -113,7 +113,7 @@ def test_no_old_member_brings_newer_state_back(engine: tuple[str, ...], seed: in
     # The pool decides on, in order.
     for key in ("decided", "becomes decided", "decided later"):
         for value in ("after", "last"):
-            made = decide(fleet, away, key, value, exactly_next=True)
+            made = decide(fleet, away, key, value, exactly_next=True, converts=True)
             assert isinstance(made, DecisionMade)
             assert made.applied, (key, made)
     world.run(5)

@@ -248,12 +248,12 @@ async def test_of_all_nodes_one_creates_a_key_and_the_others_hear_that_it_exists
 
 
 @pytest.mark.slow
-async def test_of_all_who_write_over_a_version_one_succeeds_also_if_it_was_never_decided(node):
+async def test_of_all_who_write_over_a_version_one_succeeds(node):
     async with tree(node) as nodes:
         await nodes[3].state.put("n", 0)
-        for round_ in range(3):
+        for _ in range(3):
             await until(lambda: all(each.state.list("n")[0] for each in nodes))
-            now, conflicts = await nodes[3].state.get("n", consistency="linearizable" if round_ else "eventual"), []
+            now, conflicts = await nodes[3].state.get("n"), []
 
             async def add(each, now=now, conflicts=conflicts):
                 try:
@@ -267,8 +267,8 @@ async def test_of_all_who_write_over_a_version_one_succeeds_also_if_it_was_never
             assert len(conflicts) == 3
         last = await nodes[0].state.get("n", consistency="linearizable")
         assert (last.value, last.policy) == (3, "consensus")
-        with pytest.raises(ConflictError, match="write it with consistency=linearizable"):
-            await nodes[0].state.put("n", 0)
+        with pytest.raises(ConflictError, match="the key is linearizable"):
+            await nodes[0].state.put("n", 0, consistency="eventual")
 
 
 @pytest.mark.slow
@@ -287,7 +287,7 @@ async def test_a_version_that_only_the_asking_node_has_heard_of_counts(node):
 async def test_a_key_that_merges_all_writes_takes_no_condition(node):
     async with node("g", "global", "us") as g:
         entry = await g.state.put("hits", 1, policy="counter")
-        with pytest.raises(ConflictError, match=r"the policy counter, .* or delete the key first"):
+        with pytest.raises(InvalidInputError, match="the key is eventual, so a write can have no condition"):
             await g.state.put("hits", 2, if_version=entry.version)
         with pytest.raises(ExistsError):
             await g.state.put("hits", 2, if_absent=True)
@@ -314,11 +314,11 @@ async def test_who_lost_a_lock_cannot_delete_it_without_its_version(node):
 @pytest.mark.slow
 async def test_a_key_whose_pool_is_out_of_reach_says_so_and_so_does_a_key_that_is_not_here(node):
     async with node("l", "local", "us", federation={"seeds": ["127.0.0.1:1"]}) as lost, node("g", "global", "us") as g:
-        written = await lost.state.put("k", 1, scope="region")
+        written = await lost.state.put("k", 1, scope="region", consistency="eventual")
         assert written.note.startswith("regional:us is unreachable: ")
         assert await lost.state.get("k", scope="region") == written
         with pytest.raises(NotFoundError, match="; regional:us is unreachable: "):
-            await lost.state.get("other", scope="region")
+            await lost.state.get("other", scope="region", consistency="eventual")
         assert (await lost.state.put("k", 1, scope="pool")).note == ""
         assert (await g.state.put("k", 1)).note == ""
 

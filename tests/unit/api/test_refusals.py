@@ -90,7 +90,7 @@ async def test_a_disk_that_takes_no_writes_refuses_and_one_that_is_slow_may_have
         goes_on = threading.Event()
         monkeypatch.setattr(g._driver.journal, "_write", lambda journal, records: goes_on.wait(20))
         with pytest.raises(UnavailableError, match="the write was not synced to disk in time") as late:
-            await g.state.put("k", 1, timeout=0.01)
+            await g.state.put("k", 1, timeout=0.01, consistency="eventual")
         goes_on.set()
         assert not late.value.definite
         assert (await g.state.get("k")).value == 1

@@ -40,7 +40,7 @@ async def test_a_prefix_shows_its_keys_and_then_every_change_in_order(node, who)
             async def put_soon():
                 await until(lambda: running.keys.watchers._below)
                 await put("b", 2, scope="pool")
-                await put("a/1", 3, scope="region")
+                await put("a/1", 3, scope="region", consistency="eventual")
                 await put("a/1", 4, scope="pool")
 
             tasks.start_soon(put_soon)

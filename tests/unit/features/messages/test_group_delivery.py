@@ -19,7 +19,7 @@ CONTROL = MessageDecoder((Deliver, TookCustody))
 
 
 def publish(core, topic, told=id):
-    core.messages.publish_to_receivers(topic, b"1", told, allow_no_receivers=True)
+    core.messages.publish_to_receivers(topic, b"1", told, allow_no_receivers=True, wait_ns=0)
 
 
 class Giver:
@@ -246,16 +246,16 @@ def test_a_job_of_a_group_without_members_here_is_left_to_whoever_asked(giver):
 
 @pytest.mark.slow
 def test_a_full_node_acknowledges_nothing(giver, monkeypatch):
-    monkeypatch.setattr(kept, "CUSTODY_BYTES_MAX", 2)
+    monkeypatch.setattr(kept, "CUSTODY_BYTES_MAX", 3)
     giver.publishes()
     for id, payload, is_taken in (("x", b"12", False), ("y", b"1", True), ("z", b"1", False)):
         assert bool(giver.gets(id, payload)) == is_taken, id
     looked, look = [], giver.custody._is
     monkeypatch.setattr(giver.custody, "_is", lambda *place: looked.append(place) or look(*place))
-    why = "the store-and-forward buffer of this node is full: 2 messages are unacknowledged"
+    why = "its receivers have yet to take the messages before it: 2 are unacknowledged"
     for _ in range(3):
         assert giver.publishes() == []
-        assert [(each.code, each.message) for each in giver.told] == [("overloaded", why)]
+        assert [(each.code, why in each.message) for each in giver.told] == [("overloaded", True)]
     assert looked == [], "to look through them for each new message would make a full node slow"
     giver.now_ns += NS_PER_S
     giver.publishes()

@@ -6,7 +6,7 @@ import pytest
 from fleets import formed
 
 from mpreg_core.contracts.events import Published
-from mpreg_core.errors import OverloadedError, StorageError
+from mpreg_core.errors import NS_PER_S, OverloadedError, StorageError
 from mpreg_core.units import NS_PER_S
 from mpreg_node.features.messages import spool as kept_messages
 from mpreg_node.features.messages import store_and_forward as custody
@@ -50,7 +50,9 @@ def publish(fed, node, topic, payload=b"1", *, at_least_once=True, **how):
 
 
 def is_refused(fed, node, topic):
-    return [type(each) for each in publish(fed, node, topic, wait_ns=0)] == [OverloadedError]
+    told = publish(fed, node, topic, wait_ns=NS_PER_S // 10)
+    fed.world.run(0.2)
+    return [type(each) for each in told] == [OverloadedError]
 
 
 def came(fed, node):

@@ -54,7 +54,7 @@ from mpreg_node.crdt.version import decode
 from mpreg_node.features.registry.policies import (
     check_policy,
 )
-from mpreg_node.features.state.origins import horizon_of, is_decided_by, marked, stem_of
+from mpreg_node.features.state.origins import horizon_of, is_decided_by, marked_for, stem_of
 from mpreg_node.features.state.replication import OWN_KEYS, Replication, state_item
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -354,7 +354,7 @@ class Decisions(Feature):
             raise PayloadTooLargeError(f"expected at most {ITEM_BYTES_MAX} bytes in a value, got {len(encoded)}")
         state, wall_ms, horizon = self._state, self._state.wall_ms, horizon_of(stack)
         proposal = Proposal(
-            id=marked(state.new_id(), horizon),
+            id=marked_for(state.new_id(), stack),
             key=full.path,
             value=encoded,
             proposer=state.id,
@@ -443,7 +443,7 @@ class Decisions(Feature):
             elif (answer := self._waiting.pop(first.proposal.id, None)) is not None:
                 self._overdue.cancel(first.proposal.id)
                 self._submitted += 1
-                name = marked(f"{stem_of(first.proposal.id)}+{self._submitted}", horizon_of(stack))
+                name = marked_for(f"{stem_of(first.proposal.id)}+{self._submitted}", stack)
                 first.proposal = structs.replace(first.proposal, id=name, timeout_ns=left_ns)
                 self._wait(name, answer, left_ns)
                 self._enter_engine(stack, first)

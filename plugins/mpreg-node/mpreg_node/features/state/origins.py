@@ -24,7 +24,14 @@ def horizon_of(stack: PoolStack | None) -> Horizon | None:
 
 def marked(proposal: str, horizon: Horizon | None) -> str:
     """The id of a proposal to the engine with this horizon."""
-    return f"{proposal}.{horizon.origin:x}" if horizon is not None else proposal
+    return f"{proposal}.{horizon.origin:x}" if horizon is not None and horizon.origin else proposal
+
+
+def marked_for(proposal: str, stack: PoolStack) -> str:
+    """The id of a proposal to a pool's engine, also before that is founded."""
+    horizon = horizon_of(stack)
+    is_unfounded = horizon is not None and not horizon.origin and stack.consensus.part.companion is None
+    return f"{proposal}.{UNFOUNDED}" if is_unfounded else marked(proposal, horizon)
 
 
 def stem_of(proposal: str) -> str:
@@ -42,5 +49,5 @@ def is_decided_by(version: Version, horizon: Horizon) -> bool:
 
 
 def mark_of(proposal: str) -> str:
-    """The mark in the id of a proposal; empty if its engine has no horizon, as an external system."""
+    """The mark in the id of a proposal; empty if its engine never has an origin, as an external system."""
     return proposal.rpartition("-")[2].partition(".")[2]
