@@ -292,9 +292,10 @@ def test_doctor_says_if_a_job_is_dropped_that_waits_for_a_worker(pool, monkeypat
     pool.ids.remove(B)
     publish(pool, HUB, "t", safely=True)
     pool.world.run(25)
-    for _ in range(9):
-        publish(pool, HUB, "t", safely=True, allow_no_receivers=True)
-        pool.world.run(3)
+    for number in range(9):
+        pool.world.command(HUB, lambda core, it=number: core.messages.subscribe(f"t{it}", "", acknowledges=True))
+        publish(pool, HUB, f"t{number}", safely=True)
+    pool.world.run(3)
     assert findings(pool, "limit_exceeded", limit) == {HUB}
     assert expired(pool, HUB) >= 1
 

@@ -40,7 +40,7 @@ def decide(fleet: Fleet, at: str, key: str, value: Any, **how: Any) -> bool:
 
 
 def recover(fleet: Fleet, at: str) -> None:
-    fleet.world.command(at, lambda core: core.state.stacks["global"].consensus.call("on_recover"))
+    fleet.world.command(at, lambda core: core.state.stacks["global"].recover())
 
 
 @pytest.mark.slow

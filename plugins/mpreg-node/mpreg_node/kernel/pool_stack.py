@@ -141,6 +141,7 @@ class PoolStack:
         self._unjoined: set[NodeId] = set()
         self.published: Item | None = None
         self.engine_failure = ""
+        self.was_recovered = False  # by this process
         self._proofs = ProofChain(state.stream("proof", pool, str(state.now_ns)).randbytes)
         self.hub: NodeId | None = None
         self.summaries: dict[NodeId, HubSummary] = {}
@@ -586,6 +587,11 @@ class PoolStack:
         if self.consensus.part.companion is None or self.consensus.stopped:
             return None
         return str(self.consensus.machine.health())
+
+    def recover(self) -> None:
+        """Make this node the only voter, if its engine has a state."""
+        self.consensus.call("on_recover")
+        self.was_recovered = True
 
     def needs_voters(self) -> bool:
         """False if an external system decides, or if this node leads the pool, drains, and is the last member."""

@@ -6,7 +6,7 @@ import pytest
 from fleets import formed
 
 from mpreg_core.contracts.events import Published
-from mpreg_core.errors import NS_PER_S, OverloadedError, StorageError
+from mpreg_core.errors import OverloadedError, StorageError
 from mpreg_core.units import NS_PER_S
 from mpreg_node.features.messages import spool as kept_messages
 from mpreg_node.features.messages import store_and_forward as custody
@@ -246,7 +246,6 @@ def test_a_full_node_takes_no_more_and_those_before_it_wait(fed, monkeypatch):
     refused = 0
     for number in range(20):
         refused += is_refused(fed, "c-us-1-1", f"orders.{number}")
-        fed.world.run(0.2)
     assert (kept(fed)["r-us"], kept(fed)["l-us-1"], kept(fed)["c-us-1-1"], refused) == (3, 3, 3, 11)
     fed.world.network.heal()
     until(fed, lambda: nothing_kept(fed), 3 * LONG_S)
@@ -260,7 +259,6 @@ def test_messages_for_the_dead_make_room_for_those_for_the_living(fed, monkeypat
     fed.world.run(10)
     for number in range(5):
         publish(fed, "c-us-1-1", f"orders.{number}")
-        fed.world.run(0.2)
     assert (kept(fed)["r-us"], given_up(fed, "r-us")) == (3, 2)
     fed.world.network.heal()
     until(fed, lambda: nothing_kept(fed), 3 * LONG_S)

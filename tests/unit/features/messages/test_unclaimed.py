@@ -122,7 +122,7 @@ def test_if_the_node_is_full_when_somebody_comes_the_publisher_hears_it(fed, mon
 
 def test_a_full_node_refuses_a_message_although_nobody_waits_for_it(fed, monkeypatch):
     monkeypatch.setattr(kept, "CUSTODY_MESSAGES_MAX", 0)
-    told = publish(fed, "l-us-1")
+    told = publish(fed, "l-us-1", allow_no_receivers=True)
     fed.world.run(WAIT_S + 0.1)
     assert [each.code for each in told] == ["overloaded"]
 

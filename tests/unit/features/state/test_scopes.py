@@ -62,7 +62,7 @@ def test_a_global_hub_refuses_the_scope_region_on_every_way(fed):
 def test_without_any_hub_above_nobody_can_decide_for_the_federation(federation):
     alone = federation()
     alone.add("l", "local", "eu", None)
-    with pytest.raises(InvalidInputError, match=r"set node\.parent_hub, or use scope pool"):
+    with pytest.raises(InvalidInputError, match=r"set node\.parent_hub, use scope pool"):
         core(alone, "l").replication.scopes.above("federation")
     assert core(alone, "l").replication.scopes.above("pool") is None
 

@@ -167,6 +167,7 @@ def test_members_hear_where_a_node_lies_by_its_round_trips(federation):
     fed.grow(hubs=0)
     fed.world.network.place("r-eu", fed.world.nodes["g"].settings.coordinates)
     fed.world.run_until(fed.complete, 10)
+    assert fed.world.run_until(lambda: not fed.world.nodes["r-eu"].core.state.founding, 10) < 10
     hub, table = fed.world.nodes["r-eu"].core, fed.world.nodes["g"].core.state.own_pool().table
 
     def apart_us():

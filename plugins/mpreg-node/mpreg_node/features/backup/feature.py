@@ -192,7 +192,7 @@ class Backup(Feature):
         lacking = without_state or {}
         others = sorted(present.intersection(stack.counted() or present).difference(stack.forgetful(), {me}, lacking))
         if me not in stack.forgetful() or not others:
-            engine.call("on_recover")
+            stack.recover()
             if me in stack.counted():
                 self.complete(self.restores(pool))
                 return

@@ -13,6 +13,9 @@ from mpreg_node.kernel.pool_stack import PoolStack
 UNFOUNDED = "0"
 """The mark of a proposal whose engine had no origin yet. Any engine may have decided it."""
 
+RECOVERED = "+r"
+"""Precedes the mark in a proposal of the member that has recovered its pool. That pool is no rival of the old one."""
+
 
 def horizon_of(stack: PoolStack | None) -> Horizon | None:
     """The horizon of a pool's engine, if that runs at this node and compacts."""
@@ -29,7 +32,7 @@ def marked(proposal: str, horizon: Horizon | None) -> str:
 
 def marked_for(proposal: str, stack: PoolStack) -> str:
     """The id of a proposal to a pool's engine, also before that is founded."""
-    horizon = horizon_of(stack)
+    horizon, proposal = horizon_of(stack), proposal + RECOVERED * stack.was_recovered
     is_unfounded = horizon is not None and not horizon.origin and stack.consensus.part.companion is None
     return f"{proposal}.{UNFOUNDED}" if is_unfounded else marked(proposal, horizon)
 
@@ -51,3 +54,8 @@ def is_decided_by(version: Version, horizon: Horizon) -> bool:
 def mark_of(proposal: str) -> str:
     """The mark in the id of a proposal; empty if its engine never has an origin, as an external system."""
     return proposal.rpartition("-")[2].partition(".")[2]
+
+
+def follows_recovery(proposal: str) -> bool:
+    """True if the proposer had recovered its pool."""
+    return proposal.rpartition("-")[2].partition(".")[0].endswith(RECOVERED)

@@ -10,7 +10,7 @@ clock, so the later write would win, whichever pool made it. Three rules prevent
 In each case the key is contested. After a read barrier, the member decides the engine's value again, above the other
 index, so that all replicas take it. The other value goes to `lost_values.py`.
 
-Rule 1 also applies in the engine that is about to be discarded, and two engines that both decided again would never stop.
+Rule 1 also applies in the engine that is about to be discarded. If both engines decided again, they would never stop.
 So a member that has only refused a value leaves the key to the other rules for `MERGE_NS`.
 
 A swap also brings decisions of another engine. Those arrive through the engine before the barrier ends.
@@ -30,7 +30,7 @@ from mpreg_node.crdt.restore import PRESENT
 from mpreg_node.crdt.version import Version
 from mpreg_node.features.state.decisions import DecisionMade, Decisions, Decree, ReadReady
 from mpreg_node.features.state.lost_values import LostValues
-from mpreg_node.features.state.origins import UNFOUNDED, horizon_of, mark_of, marked
+from mpreg_node.features.state.origins import UNFOUNDED, follows_recovery, horizon_of, mark_of, marked
 from mpreg_node.features.state.replication import Replication
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -164,6 +164,8 @@ def _are_of_one_engine(one: Decision, other: Decision) -> bool:
 
 
 def _may_be_foreign(stack: PoolStack, full: FullKey, later: Decision, earlier: Decision) -> bool:
-    if _are_of_one_engine(later, earlier) or full.key in PRESENT or (horizon := horizon_of(stack)) is None:
+    if _are_of_one_engine(later, earlier) or follows_recovery(later.proposal):
+        return False
+    if full.key in PRESENT or (horizon := horizon_of(stack)) is None:
         return False
     return bool(horizon.origin) and mark_of(later.proposal) not in ("", mark_of(marked("", horizon)))
