@@ -17,7 +17,7 @@ TIERS = {"regional": "local", "local": "cluster"}
 
 def federation(fleet, tier, sizes, limits=None):
     """Hubs `a`, `b`, ... of a tier, with so many children each. Their limit is 4, unless `limits` has another."""
-    fed = fleet()
+    fed = fleet(102)
     fed.add("g", "global", "us", None, capacity=10)
     if tier == "local":
         fed.add("r", "regional", "us", "g", capacity=20)

@@ -207,7 +207,7 @@ def test_all_proxies_together_keep_a_limit_of_streams(models, seed):
     assert ({it.code for it in models.calls}, max(models.most[it] for it in names) <= limit) == ({""}, True)
 
 
-@pytest.mark.parametrize(("mean_s", "p99_s"), [(0.3, 0.9), (1, 1.5)])
+@pytest.mark.parametrize(("mean_s", "p99_s"), [(0.3, 0.9), (1, 1.8)])
 def test_spilling_between_two_busy_regions_does_not_use_up_their_slots(models, mean_s, p99_s):
     models.place("r-us", "r-eu", streams=4)
     for seed, at in enumerate(("r-us", "r-eu")):

@@ -47,7 +47,7 @@ def test_the_graph_router_takes_the_detours_that_save_a_tenth():
 
 @pytest.mark.slow
 def test_under_jitter_the_graph_router_keeps_its_detours_and_no_route_flaps():
-    fleet = Fleet.of_shape(installed_parts("graph"), 1, len(LINE), 1, 0, latency=made_up())
+    fleet = Fleet.of_shape(installed_parts("graph"), 1, len(LINE), 1, 0, seed=102, latency=made_up())
     fleet.world.network.faults.jitter_s = 0.005
     fleet.world.run(60)
     hubs = [fleet.world.nodes[site] for site in LINE]

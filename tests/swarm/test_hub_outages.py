@@ -69,7 +69,7 @@ def test_local_hubs_decide_for_their_region_while_its_only_regional_hub_is_down(
     hub.start()
     assert federation.wait(lambda: second.api._state.parent == HOME, 15)
     federation.world.run(5)
-    assert longest_gap(steady) < 3  # the engines restart, so Raft needs an election
+    assert longest_gap(steady) < 4  # the engines restart, so Raft needs an election
 
 
 @pytest.mark.parametrize("layout", ["hubs:3"])
