@@ -120,9 +120,10 @@ def test_without_a_terminal_the_answer_is_json(ask):
 @pytest.mark.slow
 def test_a_key_is_written_read_listed_and_deleted(ask):
     written = data(ask("state", "put", "rates/eu", '{"requests": 5}', *JSON))
-    assert data(ask("state", "get", "rates/eu", *JSON)) == written
-    assert written["value"] == {"requests": 5}
-    assert data(ask("state", "list", "rates/", *JSON))["entries"] == [written]
+    (listed,) = data(ask("state", "list", "rates/", *JSON))["entries"]
+    assert data(ask("state", "get", "rates/eu", *JSON)) == listed
+    assert (listed["value"], listed["version"]) == ({"requests": 5}, written["version"])
+    assert 0 <= listed["revision"] - written["revision"] < 100, "both are revisions of this hub"
     assert data(ask("state", "list", "nothing/", *JSON))["entries"] == []
     assert data(ask("state", "delete", "rates/eu", *JSON))["deleted"] is True
     gone = ask("state", "get", "rates/eu", *JSON)
@@ -328,7 +329,7 @@ def test_a_file_that_cannot_be_read_is_said(ask):
 @pytest.mark.slow
 def test_events_list_what_happened_oldest_first(ask):
     for value in (1, 2):
-        data(ask("state", "put", "told", str(value)))
+        data(ask("state", "put", "told", str(value), "--consistency", "eventual"))
     lines = [json.loads(line) for line in ask("events", *JSON).stdout.splitlines()]
     assert [event["at"] for event in lines] == sorted(event["at"] for event in lines)
     assert [event["event"]["key"] for event in lines if event["event"]["type"] == "StateChanged"][-2:] == ["told"] * 2

@@ -126,7 +126,8 @@ class LinearizableAccess:
 
             async def send(left_s: float) -> Any:
                 call.timeout = left_s
-                return await self._forward(call, lambda it: ask(to_json(it), it.timeout))
+                result = await self._forward(call, lambda it: ask(to_json(it), it.timeout))
+                return result if caller else self._with_own_revision(call, result)
 
             if call.verb not in ("put", "delete"):
                 return await send(call.timeout)
@@ -152,6 +153,17 @@ class LinearizableAccess:
             return self._core.replication.store.revision
         await self._confirm(self._core.replication.scopes.full(call.scope, call.key), call.timeout)
         return self._core.replication.get(call.key, call.scope)
+
+    def _with_own_revision(self, call: StateCall, result: Any) -> Any:
+        """Replace the deciding node's revision by one from which a watch at this node gets all later changes."""
+        store = self._core.replication.store
+        if call.verb == "delete" and isinstance(result, int):
+            return store.revision
+        if call.verb not in ("put", "get") or not isinstance(result, dict) or "revision" not in result:
+            return result
+        full = self._core.replication.scopes.full(call.scope, call.key)
+        is_here = bool(payload := store.payload(full)) and version_of(payload) == result["version"]
+        return result | {"revision": store.revision_of(full) if is_here else store.revision}
 
     async def confirm_prefix(self, span: Span) -> None:
         """Wait until all earlier writes of the keys with a prefix are applied here. Raises `NoQuorumError`."""

@@ -214,7 +214,11 @@ class Keys(KeyValueBase, StateApi):
         if consistency == "eventual" or (consistency is None and self._core.replication.is_read_here(key, scope)):
             return self._here(key, scope)
         _check_condition(None, consistency)
-        entry = msgspec.convert(await self.decided.act(StateCall("get", key, scope, timeout)), StateEntry)
+        try:
+            entry = msgspec.convert(await self.decided.act(StateCall("get", key, scope, timeout)), StateEntry)
+        except NotFoundError:
+            self._core.replication.get(key, scope)  # its error names this node's other scopes, not those of the pool's
+            raise
         return self._here(key, scope) if entry.policy != "consensus" and self._was_deleted_here(key, scope) else entry
 
     async def confirm(self, prefix: str, scope: Scope | None, consistency: Consistency | None) -> None:
