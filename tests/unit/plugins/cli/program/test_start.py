@@ -59,9 +59,9 @@ def imported(printed):
     return {found[1] for line in printed if (found := re.match(r"import time: .*\| +(\S+)$", line))}
 
 
-def test_a_node_without_a_disk_says_what_a_restart_of_most_voters_does(printed):
-    (line,) = [line for line in printed if "in memory only" in line]
-    assert "a pool loses its quorum if most of its voters restart together; set node.data_dir" in line
+def test_a_hub_says_where_its_data_is(printed):
+    (line,) = [line for line in printed if "its data is in" in line]
+    assert "/mpreg/quick" in line
 
 
 def test_a_node_imports_the_strategies_that_it_runs(imported):
