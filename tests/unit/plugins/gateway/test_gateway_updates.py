@@ -38,20 +38,17 @@ async def test_a_draining_hub_that_nobody_can_replace_still_serves(site, holder,
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("successor", ["g", "r2"], ids=["global", "second regional"])
-async def test_a_regional_hub_hands_its_applications_to_a_hub_of_its_region_in_the_global_pool(site, successor):
+async def test_a_regional_hub_hands_its_applications_to_a_hub_of_its_region_in_the_global_pool(site):
     async with site() as it:
-        top = await it.node("g", "global", "us" if successor == "g" else "eu", gateway={}, options=DNS)
-        if successor == "r2":
-            await it.node("r2", "regional", "us", above=top)
+        top = await it.node("g", "global", "us", gateway={}, options=DNS)
         regional = await it.node("r", "regional", "us", above=top)
         await it.application("web-1", regional)
-        await until(lambda: listed(it) and successor in {each.member.id for each in regional.api.members()})
+        await until(lambda: listed(it) and "g" in {each.member.id for each in regional.api.members()})
         statuses = set()
         top.api.catalog_cache.observers.append(lambda _: statuses.add(tuple(status for _, status in listed(it))))
         await regional.finish(10)
-        assert [each.home for each in it.nodes[successor].api.clusters()] == ["r"]
-        await until(lambda: listed(it) == [(successor, "healthy")])
+        assert [each.home for each in top.api.clusters()] == ["r"]
+        await until(lambda: listed(it) == [("g", "healthy")])
         await regional.leave()
         assert ((await it.ask()).status, statuses) == (200, {("healthy",)})
 

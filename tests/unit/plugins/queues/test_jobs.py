@@ -237,7 +237,7 @@ async def test_a_queue_that_is_full_says_so(node):
     async with (hub := node("hub", "local", "us", **bounds)), Client(port_of(hub)) as client:
         mail = client.queue("mail", scope="pool")
         await mail.put(1, 2, 3)
-        with pytest.raises(OverloadedError, match="the queue mail is full: it has 3 jobs of at most 3") as caught:
+        with pytest.raises(OverloadedError, match="the queue mail is full: it has 3 of at most 3 jobs") as caught:
             await mail.put(4)
         assert caught.value.definite
         with pytest.raises(OverloadedError, match="the queues of local:hub are full: their jobs have 3 bytes of at"):

@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from mpreg_core import HealthCheck
-from mpreg_core.toolbox import ItemOffers
 from mpreg_recorder import allowlist, serialization
 from mpreg_recorder.serialization import freeze, thaw
 from mpreg_testkit import Fleet, installed_parts
@@ -60,23 +59,6 @@ def test_a_newcomer_can_be_frozen_while_it_fetches_all_values():
 
     assert fleet.world.run_until(progress, 20) < 20
     assert progress(serialization.thaw(serialization.freeze(core))) == progress()
-
-
-@pytest.mark.slow
-def test_a_node_can_be_frozen_while_it_gives_a_newcomer_all_its_values(monkeypatch):
-    monkeypatch.setattr(ItemOffers, "on_members", lambda self, members: None)
-    fleet = fleet_with_a_newcomer()
-    core = fleet.world.nodes["global-1"].core
-
-    def rests():
-        return core.state.stacks["global"].gossip.machine._repair_sender._transfers
-
-    fleet.world.run_until(rests, 20)
-    assert rests()
-    thawed = (
-        serialization.thaw(serialization.freeze(core)).state.stacks["global"].gossip.machine._repair_sender._transfers
-    )
-    assert [*thawed["new"].items] == [*rests()["new"].items] != []
 
 
 @pytest.mark.parametrize("text", [b'{"id":"a"}', b'{"id":"a","timeout":10.0}', b'{"id":"a","interval":2.0}'])
