@@ -354,7 +354,7 @@ class Decisions(Feature):
             raise PayloadTooLargeError(f"expected at most {ITEM_BYTES_MAX} bytes in a value, got {len(encoded)}")
         state, wall_ms, horizon = self._state, self._state.wall_ms, horizon_of(stack)
         proposal = Proposal(
-            id=marked_for(state.new_id(), stack),
+            id=marked_for(state.new_id(), stack, horizon),
             key=full.path,
             value=encoded,
             proposer=state.id,
@@ -443,7 +443,7 @@ class Decisions(Feature):
             elif (answer := self._waiting.pop(first.proposal.id, None)) is not None:
                 self._overdue.cancel(first.proposal.id)
                 self._submitted += 1
-                name = marked_for(f"{stem_of(first.proposal.id)}+{self._submitted}", stack)
+                name = marked_for(f"{stem_of(first.proposal.id)}+{self._submitted}", stack, horizon_of(stack))
                 first.proposal = structs.replace(first.proposal, id=name, timeout_ns=left_ns)
                 self._wait(name, answer, left_ns)
                 self._enter_engine(stack, first)

@@ -30,9 +30,9 @@ def marked(proposal: str, horizon: Horizon | None) -> str:
     return f"{proposal}.{horizon.origin:x}" if horizon is not None and horizon.origin else proposal
 
 
-def marked_for(proposal: str, stack: PoolStack) -> str:
+def marked_for(proposal: str, stack: PoolStack, horizon: Horizon | None) -> str:
     """The id of a proposal to a pool's engine, also before that is founded."""
-    horizon, proposal = horizon_of(stack), proposal + RECOVERED * stack.was_recovered
+    proposal += RECOVERED * stack.was_recovered
     is_unfounded = horizon is not None and not horizon.origin and stack.consensus.part.companion is None
     return f"{proposal}.{UNFOUNDED}" if is_unfounded else marked(proposal, horizon)
 
