@@ -16,7 +16,7 @@ def old(probe, release):
     return probe(release, "command_line")
 
 
-def flag_breaks(old, new):
+def flag_breaks(old, new, announced):
     for flag, before in old.items():
         now = new.get(flag)
         if now is None:
@@ -26,14 +26,14 @@ def flag_breaks(old, new):
             yield f"{flag} lost {sorted(lost)}"
         if before["variable"] not in (None, now["variable"]):
             yield f"{flag} no longer reads {before['variable']}"
-        if before["default"] not in (None, now["default"]):
+        if before["default"] not in (None, now["default"]) and flag not in announced:
             yield f"default of {flag} was {before['default']}, is {now['default']}"
     for flag, now in new.items():
         if now["required"] and not old.get(flag, {}).get("required"):
             yield f"needs {flag}"
 
 
-def command_breaks(old, new):
+def command_breaks(old, new, announced):
     for command, before in old.items():
         now = new.get(command)
         if now is None:
@@ -41,7 +41,7 @@ def command_breaks(old, new):
             continue
         if now["arguments"] > before["arguments"]:
             yield f"{command}: needs more arguments"
-        yield from (f"{command}: {why}" for why in flag_breaks(before["flags"], now["flags"]))
+        yield from (f"{command}: {why}" for why in flag_breaks(before["flags"], now["flags"], announced))
 
 
 def key_breaks(old, new, announced):
@@ -57,9 +57,9 @@ def key_breaks(old, new, announced):
             yield f"{key}: lost {sorted(lost)}"
 
 
-def test_commands_and_flags_hold(old, new):
+def test_commands_and_flags_hold(old, new, announced):
     assert "--scope" in old["commands"]["mpreg state put"]["flags"], "the probe has not understood the help"
-    found = list(command_breaks(old["commands"], new["commands"]))
+    found = list(command_breaks(old["commands"], new["commands"], announced))
     assert not found, "\n".join(found)
 
 

@@ -6,8 +6,8 @@ from releases import HEAD, public_modules
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
 
-def signature_breaks(old, new):
-    """Why a call that fits `old` may not fit `new`, or may mean something else."""
+def signature_breaks(old, new, announced=()):
+    """Why a call that fits `old` may not fit `new`, or may mean something else. `name=default` may be announced."""
     if not old or not new:
         return
     if old["async"] != new["async"]:
@@ -25,6 +25,8 @@ def signature_breaks(old, new):
             new_place, new_kind, new_default = now[name]
             if kind != "KEYWORD_ONLY" and (new_kind == "KEYWORD_ONLY" or place != new_place):
                 yield f"{name} moved"
+            if f"{name}={new_default}" in announced:
+                continue
             if default and (not new_default or "..." not in (default, new_default)) and default != new_default:
                 yield f"default of {name} was {default}, is {new_default}"
     before = {name for name, _, _ in old["parameters"]}
@@ -33,15 +35,15 @@ def signature_breaks(old, new):
             yield f"needs {name}"
 
 
-def name_breaks(old, new):
-    yield from signature_breaks(old.get("signature"), new.get("signature"))
+def name_breaks(old, new, announced=()):
+    yield from signature_breaks(old.get("signature"), new.get("signature"), announced)
     yield from (f"lost the value {value}" for value in old.get("values", ()) if value not in new.get("values", ()))
     yield from (f"is no {base}" for base in old.get("bases", ()) if base not in new.get("bases", ()))
     for member, signature in sorted(old.get("members", {}).items()):
         if member not in new.get("members", ()):
             yield f"lost .{member}"
         else:
-            yield from (f".{member}: {why}" for why in signature_breaks(signature, new["members"][member]))
+            yield from (f".{member}: {why}" for why in signature_breaks(signature, new["members"][member], announced))
 
 
 def without_announced(name, description, announced):
@@ -57,7 +59,7 @@ def breaks(old, new, announced):
             continue
         for name, description in sorted(names.items()):
             if name in new[module]:
-                reasons = name_breaks(without_announced(name, description, announced), new[module][name])
+                reasons = name_breaks(without_announced(name, description, announced), new[module][name], announced)
             else:
                 reasons = [] if f"{module}.{name}" in announced else ["is gone"]
             yield from (f"{module}.{name}: {why}" for why in reasons)
