@@ -191,3 +191,10 @@ def mpreg() -> Callable[..., tuple[int, str, str]]:
 def guide() -> Path:
     """The deployment guide's own configuration."""
     return Path(__file__).parent.parent / "guide" / "production.yaml"
+
+
+@pytest.fixture(autouse=True)
+def own_state_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """These tests also run without the `conftest.py` above."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.delenv("STATE_DIRECTORY", raising=False)

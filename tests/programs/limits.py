@@ -13,7 +13,7 @@ async def apply_limits(client: Client) -> None:
 
 async def raise_limit(client: Client, by: int) -> None:
     while True:
-        now = await client.state.get("limits/orders", int, consistency="linearizable")
+        now = await client.state.get("limits/orders", int)
         try:
             value = now.value + by
             await client.state.put("limits/orders", value, if_version=now.version)
@@ -24,7 +24,7 @@ async def raise_limit(client: Client, by: int) -> None:
 
 async def main(*hubs: str) -> None:
     async with Client(*hubs) as client, anyio.create_task_group() as tasks:
-        await client.state.put("limits/orders", 200, consistency="linearizable")
+        await client.state.put("limits/orders", 200)
         tasks.start_soon(apply_limits, client)
         await raise_limit(client, by=100)
 

@@ -6,7 +6,7 @@ from mpreg_client import Client
 
 async def squarer(client: Client) -> None:
     async for job in client.queue("squares", int).work():
-        await client.state.put(job.headers["result-key"], job.payload**2, consistency="linearizable", ttl=3600)
+        await client.state.put(job.headers["result-key"], job.payload**2, ttl=3600)
         await job.ack()
 
 

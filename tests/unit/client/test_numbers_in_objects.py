@@ -1,6 +1,6 @@
 """JSON has no NaN and no infinity. In an object, such a number is refused, as in a dict."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import datetime
 from math import inf, nan
 
@@ -19,7 +19,6 @@ class Measured:
     x: float
     note: str | None = None
     raw: bytes = b""
-    inside: object = None
 
 
 class Struct(msgspec.Struct):
@@ -42,7 +41,7 @@ class AsConstant(Model):
 HOLDERS = {
     "alone": lambda it: it,
     "in a dict": lambda it: {"a": [it]},
-    "in an object": lambda it: Measured(1.0, inside=[it]),
+    "in an object": lambda it: make_dataclass("Holder", [("inside", list[type(it)])])([it]),
     "beside what MessagePack cannot hold": lambda it: [2**70, it],
 }
 
@@ -58,7 +57,7 @@ def test_a_number_that_json_does_not_have_is_refused(kind, hold):
 
 
 def test_none_and_bytes_and_ready_json_are_sent():
-    assert encode_payload(Measured(1.0, raw=b"x")) == b'{"x":1.0,"note":null,"raw":"eA==","inside":null}'
+    assert encode_payload(Measured(1.0, raw=b"x")) == b'{"x":1.0,"note":null,"raw":"eA=="}'
     assert encode_payload([2**70, msgspec.Raw(b"null"), datetime(2026, 1, 1)]).endswith(b',null,"2026-01-01T00:00:00"]')
 
 
