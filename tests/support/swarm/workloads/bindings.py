@@ -41,7 +41,7 @@ class Bindings(Workload):
     async def act(self, host: Host, rng: Random) -> None:
         begun_s, choice = self.now_s, rng.random()
         if choice < 0.1:
-            await self.attempt(rng, partial(host.api.publish, "sales.eu.paid", 0))
+            await self._publish(host, rng)
         elif choice < 0.15:
             bound = await self.attempt(rng, partial(host.api.queue(LATE, scope=self.scope).bind, "sales.#"))
             self.is_late_bound |= bound.is_done and self.trouble.is_calm_since(begun_s)
@@ -49,15 +49,15 @@ class Bindings(Workload):
             queue = host.api.queue("ledger", scope=self.scope)
             await self.attempt(rng, partial(rng.choice((queue.bind, queue.unbind)), "sales.eu.*"))
         else:
-            await self._publish(host, rng)
+            await self._publish(host, rng, at_least_once=True, allow_no_receivers=True)
 
-    async def _publish(self, host: Host, rng: Random) -> None:
+    async def _publish(self, host: Host, rng: Random, **how: bool) -> None:
         number, topic = next(self.numbers), rng.choice(("sales.eu.paid", "sales.eu.placed"))
         queues = ["ledger"] + ["receipts"] * topic.endswith("paid") + [LATE] * self.is_late_bound
         headers = {"number": str(number)}
         self.sent[number] = topic, self.identity_of(host), headers
         self.once |= {number} if host in self.federation.hubs else set()
-        publish = partial(host.api.publish, topic, number, at_least_once=True, allow_no_receivers=True, headers=headers)
+        publish = partial(host.api.publish, topic, number, headers=headers, **how)
         if (await self.attempt(rng, publish)).is_done:
             for name in queues:
                 self.owed[name].add(number)

@@ -259,6 +259,7 @@ def test_messages_for_the_dead_make_room_for_those_for_the_living(fed, monkeypat
     fed.world.run(10)
     for number in range(5):
         publish(fed, "c-us-1-1", f"orders.{number}")
+        fed.world.run(0.2)
     assert (kept(fed)["r-us"], given_up(fed, "r-us")) == (3, 2)
     fed.world.network.heal()
     until(fed, lambda: nothing_kept(fed), 3 * LONG_S)

@@ -240,7 +240,7 @@ async def test_a_queue_that_is_full_says_so(node):
         with pytest.raises(OverloadedError, match="the queue mail is full: it has 3 of at most 3 jobs") as caught:
             await mail.put(4)
         assert caught.value.definite
-        with pytest.raises(OverloadedError, match="the queues of local:hub are full: their jobs have 3 bytes of at"):
+        with pytest.raises(OverloadedError, match="the queue other is full: it has 0 of at most 48 bytes"):
             await client.queue("other", scope="pool").put(b"x" * 100)
 
 
