@@ -166,3 +166,13 @@ def test_the_backup_of_a_region_brings_its_bindings_back_to_all_nodes(federation
     assert federation.wait(partial(top.look, lambda node: node.state.list("mpreg.bindings/")[0]), 30)
     publish(top, 1)
     assert take(hub, "region", 1) == [1]
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+def test_a_hub_knows_its_bindings_as_soon_as_it_has_restarted(federation):
+    bind(hub := federation.hubs[0], "federation")
+    federation.world.run(1)
+    hub.kill()
+    start(hub)
+    federation.call(hub, lambda node: node.publish("orders.paid", 1))
+    assert take(hub, "federation", 1) == [1]

@@ -28,7 +28,7 @@ class KeyValueBase(KeysApi, Protocol):
         try:
             return typed_entry(await self.find(key, scope, consistency, timeout), kind)
         except MpregError as error:
-            if consistency != "eventual":
+            if consistency != "eventual" and not str(key).startswith("mpreg."):  # the advice does not fit a lock
                 add_hint(error, READ)
             raise
 

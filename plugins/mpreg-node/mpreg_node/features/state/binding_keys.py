@@ -60,6 +60,12 @@ class BindingKeys(Feature, Timer):
     def _on_key(self, _: object, event: StateChanged) -> None:
         if event.key.startswith(BINDINGS):
             self._read(event.key)
+            self._save(event.key)
+
+    def _save(self, key: str) -> None:
+        """Put a binding into the store's journal too. A restarted engine may need a quorum to repeat its decisions."""
+        store = self._replication.store
+        store.unsaved.update((full, None) for full in self._replication.scopes.everywhere(key) if full in store.decided)
 
     def _read_all(self) -> None:
         for key in sorted({*self._bound.by_key, *(it.key for it in self._replication.entries(BINDINGS, None))}):
