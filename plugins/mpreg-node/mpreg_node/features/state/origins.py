@@ -32,9 +32,11 @@ def marked(proposal: str, horizon: Horizon | None) -> str:
 
 def marked_for(proposal: str, stack: PoolStack, horizon: Horizon | None) -> str:
     """The id of a proposal to a pool's engine, also before that is founded."""
-    proposal += RECOVERED * stack.was_recovered
-    is_unfounded = horizon is not None and not horizon.origin and stack.consensus.part.companion is None
-    return f"{proposal}.{UNFOUNDED}" if is_unfounded else marked(proposal, horizon)
+    if stack.was_recovered:
+        proposal += RECOVERED
+    if horizon is None or not (horizon.origin or stack.consensus.part.companion is None):
+        return proposal
+    return f"{proposal}.{horizon.origin:x}"  # without an origin, that is `UNFOUNDED`
 
 
 def stem_of(proposal: str) -> str:
