@@ -114,10 +114,7 @@ class QueueBackup:
         if isinstance(outcome, MpregError) or put is None:
             reply(outcome if isinstance(outcome, MpregError) else Kept())
             return
-        try:
-            self._broker.put(put, partial(self._put_next, puts, origins, reply), self._limits(), origins)
-        except MpregError as error:
-            reply(error)
+        self._broker.put(put, partial(self._put_next, puts, origins, reply), self._limits(), origins)
 
     @property
     def _overcommit(self) -> int:

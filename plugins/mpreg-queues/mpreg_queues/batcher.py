@@ -41,15 +41,17 @@ class EnqueueBatcher:
         self._last: dict[str, int] = {}  # queue -> slot of the last page that this hub proposed
         self.bytes = 0
 
-    def check_room(self, name: str, jobs: list[NewJob], limits: Limits) -> None:
-        """Raise `OverloadedError` if these jobs have no room now, and `InvalidInputError` if they never have."""
+    def refusal(self, name: str, jobs: list[NewJob], limits: Limits) -> MpregError | None:
+        """Return `OverloadedError` if these jobs have no room now, and `InvalidInputError` if they never have."""
         if len(jobs) > limits.jobs:
-            raise InvalidInputError(f"the queue {name} takes {limits.jobs} jobs, got {len(jobs)} in one batch")
+            return InvalidInputError(f"the queue {name} takes {limits.jobs} jobs, got {len(jobs)} in one batch")
         waiting = self._jobs.get(name, ())
+        undecided = len(waiting) + sum(len(it.jobs) for it in self._consensus.open.values() if it.queue == name)
         uses = uses_of(self._job_index, name, limits, self.bytes if waiting else 0)
-        for use, more in zip(uses, (len(waiting) + len(jobs), total_size(jobs), 1, 1), strict=False):
+        for use, more in zip(uses, (undecided + len(jobs), total_size(jobs), 1, 1), strict=False):
             if jobs and use.used + more > use.limit:
-                raise OverloadedError(f"the queue {name} is full: it has {use}; see `mpreg queues`")
+                return OverloadedError(f"the queue {name} is full: it has {use}; see `mpreg queues`")
+        return None
 
     def add(self, queue: str, jobs: list[Job], pending: PendingReply) -> None:
         """Add jobs to the next page of a queue."""

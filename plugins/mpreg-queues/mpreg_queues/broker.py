@@ -120,18 +120,20 @@ class QueueBroker:
     # Calls of programs
 
     def put(self, put: Put, reply: Reply, limits: Limits | None = None, origins: Origins = NO_ORIGINS) -> None:
-        """Enqueue jobs, except those whose ids are known. Raises `OverloadedError` or `InvalidInputError`.
+        """Enqueue jobs, except those whose ids are known. `reply` also gets the error if they have no room.
 
         If this hub's process was paused, the producer may have retried at another hub. If the deduplication window may
         have passed since, the jobs are refused.
         """
-        self._batcher.check_room(put.queue, self.job_index.unknown(put.jobs), limits or Limits.of(self.options()))
         end_ns, is_late = self._state.now_ns + DECISION_TIMEOUT_NS, self.consensus.may_be_behind
         may_have_waited = self._state.now_ns < self._state.woke_ns + DECISION_TIMEOUT_NS
         turnover = self._turnover_before_waking() if is_late and may_have_waited else inf
 
         def add(has_quorum: bool) -> None:
             fresh = self.job_index.unknown(put.jobs)
+            if refusal := self._batcher.refusal(put.queue, fresh, limits or Limits.of(self.options())):
+                reply(refusal)
+                return
             jobs = [Job.of(job, self._state.wall_ms, origins.get(job.id, NO_ORIGIN)) for job in fresh]
             if not jobs:
                 reply(Kept())

@@ -87,10 +87,7 @@ def move(broker: Broker, queue: str, given: Sequence[GivenJob], reply: Reply) ->
 
     most = max(broker.options().max_jobs, len(jobs))  # a restore, or an earlier limit, may have made a larger page
     limits = UNLIMITED._replace(jobs=most) if is_requeue else UNLIMITED  # the ack frees as much as the put takes
-    try:
-        broker.put(Put(target, "pool", tuple(jobs)), on_put, limits, origins)
-    except MpregError as error:
-        on_put(error)
+    broker.put(Put(target, "pool", tuple(jobs)), on_put, limits, origins)
 
 
 def _acknowledge(broker: Broker, queue: str, given: Sequence[GivenJob], reply: Reply) -> None:

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from functools import partial
 
 from mpreg_client.wire.jobs import NewJob, Put, id_within
-from mpreg_core import MpregError
 from mpreg_node.features.messages.bound_queues import Binding
 from mpreg_node.features.messages.records import MessageRecord
 from mpreg_queues.broker import QueueBroker
@@ -26,10 +25,7 @@ class MessageIntake:
         is_open, self._open[job.id] = job.id in self._open, done
         if not is_open:
             origins = {job.id: Origin(record.identity, topic=record.topic)}
-            try:
-                self._broker.put(Put(binding.queue, "pool", (job,)), partial(self._finish, job.id), None, origins)
-            except MpregError as error:
-                self._finish(job.id, error)
+            self._broker.put(Put(binding.queue, "pool", (job,)), partial(self._finish, job.id), None, origins)
         return True
 
     def _finish(self, job: int, outcome: object) -> None:

@@ -237,3 +237,54 @@ async def test_the_recipe_for_cron_runs_each_tick_once(hub):
             await job.ack()
         tasks.cancel_scope.cancel()
     assert [each - ticks[0] for each in ticks] == [0, 0.25, 0.5]
+
+
+def filling(hub):
+    hub.examine()
+    return " ".join(it.what for it in hub.findings() if it.kind == "queue_filling")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", ["", "ordered"])
+async def test_puts_at_one_hub_stay_within_the_limit_however_they_overlap(hub, key):
+    await hub.queue("mail").put(*range(400))
+    outcomes = []
+    with hub._driver.step():
+        for first in range(1, 1000, 100):
+            jobs = tuple(NewJob(number, b"1", key) for number in range(first, first + 100))
+            hub.feature("queues")._queues.act(Put("mail", "federation", jobs), outcomes.append)
+    await until(lambda: len(outcomes) == 10)
+    assert sum(isinstance(it, OverloadedError) for it in outcomes) == 8
+
+
+@pytest.mark.slow
+async def test_doctor_warns_of_a_queue_that_is_half_full(hub):
+    await hub.queue("mail").put(*range(299))
+    assert not filling(hub)
+    await hub.queue("mail").put(299)
+    assert "'mail' with 300 of at most 600 jobs" in filling(hub)
+
+
+@pytest.mark.slow
+async def test_full_dead_letters_stop_their_queue_with_an_error_and_a_finding(node):
+    async with node("hub", "global", "us", options={"queues": {"max_jobs": 4}}) as hub:
+        for _ in range(2):
+            await hub.queue("mail").put(1, 2, 3)
+            await reject_all(hub)
+        await until(lambda: "'mail' with 6 of at most 4 dead letters" in filling(hub))
+        with pytest.raises(OverloadedError, match="6 of at most 4 dead letters"):
+            await hub.queue("mail").put(4)
+        await hub.queue("other").put(4)
+        await remove(hub, "mail.dead")
+        await hub.queue("mail").put(4)
+
+
+@pytest.mark.slow
+async def test_abandoned_queues_leave_room_for_another(node):
+    async with node("hub", "global", "us", options={"queues": {"max_bytes": 100_000}}) as hub:
+        for name in ("first", "second", "third"):
+            with pytest.raises(OverloadedError, match="bytes"):  # noqa: PT012
+                for _ in range(100):
+                    await hub.queue(name).put(b"x" * 1000)
+        await hub.queue("mail").put(b"x" * 1000)
+        assert len(await shown(hub, "mail")) == 1
