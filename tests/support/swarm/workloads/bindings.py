@@ -67,6 +67,13 @@ class Bindings(Workload):
         async with anyio.create_task_group() as tasks:
             for name in self.owed:
                 tasks.start_soon(self._check_queue, client, name)
+                tasks.start_soon(self._empty_dead_letters, client, name)
+
+    async def _empty_dead_letters(self, client: Any, name: str) -> None:
+        """With a `max_age`, they may be full. Their queue then takes no job."""
+        with anyio.move_on_after(IDLE_S):
+            async for job in client.queue(f"{name}.dead", scope=self.scope).work():
+                await job.ack()
 
     async def _check_queue(self, client: Any, name: str) -> None:
         got = Counter[int]()
