@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from mpreg_cli.operate import restore
+from mpreg_cli.operate import backup, restore
 from mpreg_cli.operate.copyfile import open_checked
 
 POOL = "local:hub"
@@ -31,6 +31,19 @@ def edit(copy, old, new):
     *lines, end = copy.read_text().replace(old, new).splitlines(keepends=True)
     digest = sha256("".join(lines).encode()).hexdigest()
     copy.write_text("".join(lines) + json.dumps(json.loads(end) | {"sha256": digest}) + "\n")
+
+
+def test_an_incomplete_backup_exits_with_1_and_replaces_no_file(ask, copy, tmp_path, monkeypatch):
+    good = copy.read_text()
+    edit(copy, '"complete": true', '"complete": false')
+    incomplete = copy.read_text()
+    copy.write_text(good)
+    monkeypatch.setattr(backup, "_lines", lambda node, pool: iter(incomplete.splitlines()))
+    refused = ask("backup", str(copy), "--pool", POOL)
+    assert (refused.exit_code, copy.read_text()) == (1, good)
+    assert "is unchanged" in refused.stderr
+    saved = ask("backup", str(tmp_path / "new"), "--pool", POOL)
+    assert (saved.exit_code, (tmp_path / "new").read_text()) == (1, incomplete)
 
 
 @pytest.mark.slow
