@@ -68,7 +68,7 @@ def test_hubs_of_one_seed_name_say_that_they_are_alone_and_grant_no_lock_until_t
     lab.resolve()
     federation = {"seeds": ["hubs.test"], "bootstrap_expect": 3}
     hubs = [lab.start(name, "global", federation=federation) for name in NAMES]
-    lab.until(lambda: all("leads the global pool alone" in doctor(hub) for hub in hubs), "each says that it is alone")
+    lab.until(lambda: all("is alone in the global pool" in doctor(hub) for hub in hubs), "each says that it is alone")
     assert hubs[0].get("/health")["status"] == "degraded"
     assert "1 of the 3 global hubs of federation.bootstrap_expect" in doctor(hubs[0])
     assert hubs[0].get("/api/consensus/status")["pools"][0]["voters"] == []

@@ -49,6 +49,8 @@ def check_refuses(node, tools):
     assert (status, answer["error"]["code"]) == (503, "unavailable")
     assert "No space left on device" in answer["error"]["message"]
     assert node.ask("GET", "/api/state/refused?scope=federation&consistency=eventual")[0] == 404
+    answer = node.ask("PUT", "/api/state/undecided?scope=federation", {"value": 1})[1]
+    assert "No space left on device" in answer["error"]["message"]
     assert node.answers("/livez")
     body = {"service": "mpreg.echo", "payload": 1, "target": "global-hub-001"}
     assert node.ask("POST", "/api/requests", body)[0] == 200

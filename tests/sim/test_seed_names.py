@@ -41,7 +41,7 @@ def test_a_hub_says_that_it_is_alone_until_the_name_resolves(fleet):
     fed.world.network.names["hubs"] = ()
     started(fed).world.run(20)
     said = fed.world.nodes["g1"].core.joining.alone()
-    assert said.startswith("this hub has seeds, and leads the global pool alone")
+    assert said.startswith("this hub has seeds, and is alone in the global pool")
     assert "name not known" in said
     fed.world.network.names["hubs"] = HUBS
     fed.world.run(8)

@@ -76,8 +76,9 @@ def test_global_hubs_that_start_apart_found_one_pool(engine, names, storage, tmp
         federation.world.network.partition([alone.machine.name])
         start(*federation.hubs)
         federation.world.run(30)
-        assert not claims(alone, "owner", "ada")
-        assert all(hub.machine.name in alone.api._state.awaits for hub in others)
+        with pytest.raises(MpregError, match="waits for") as caught:
+            federation.call(alone, lambda node: node.state.put("owner", "ada", if_absent=True))
+        assert all(hub.machine.name in caught.value.message for hub in others)
         assert claims(others[0], "owner", "bob")
         federation.world.network.heal()
         assert federation.wait(lambda: value(alone, "owner") == "bob", 120)

@@ -166,8 +166,8 @@ def decode_all(records: Iterable[bytes]) -> list[Record]:
         except DECODE_ERRORS as error:
             raise StorageError(
                 f"the quorum engine cannot decode this record: {error}; if another engine or release wrote it, start "
-                "that one; else restore the journal from a copy, or move the data directory away and join as a new "
-                "node",
+                "that one, and change engines with `mpreg strategy swap`; else restore the journal from a copy, or "
+                "move the data directory away and join as a new node",
                 where=f"record {number}",
             ) from error
     return found

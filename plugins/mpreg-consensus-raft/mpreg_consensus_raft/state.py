@@ -322,8 +322,9 @@ class RaftState:
                 record = records.decode(data)
             except DECODE_ERRORS as error:
                 raise StorageError(
-                    f"the raft engine cannot decode this record: {error}; start the engine and the release that wrote "
-                    "it, restore the journal from a copy, or move the data directory away and join as a new node",
+                    f"the raft engine cannot decode this record: {error}; if another engine or release wrote it, "
+                    "start that one, and change engines with `mpreg strategy swap`; else restore the journal from a "
+                    "copy, or move the data directory away and join as a new node",
                     where=f"record {number}",
                 ) from error
             self.cluster, self.term, self.vote, self.is_amnesiac = (

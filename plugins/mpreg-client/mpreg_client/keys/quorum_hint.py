@@ -2,8 +2,8 @@
 
 from mpreg_core.errors import MpregError, NoQuorumError, NoRouteError, RequestTimeoutError
 
-READ = 'to read the copy at this node, which may be stale, pass consistency="eventual"'
-WRITE = 'for a key that needs no quorum, pass consistency="eventual" at its first write'
+READ = 'to read the copy at this node, which may be stale, pass consistency="eventual" (--consistency eventual)'
+WRITE = 'for a key that needs no quorum, pass consistency="eventual" (--consistency eventual) at its first write'
 
 
 def add_hint(error: MpregError, hint: str) -> None:

@@ -157,7 +157,7 @@ KINDS: dict[str, Kind] = {
     "lost_clusters": Kind(
         "no hub has the instances that were registered with {where}: {lost}",
         "These applications cannot be discovered.",
-        "Restart the hub: it restores them if it has a `node.data_dir`. Otherwise, register them again. A hub on "
+        "Restart the hub: it restores them from its data directory. If that is lost, register them again. A hub on "
         "another machine does not take over an application that has a loopback address.",
         follows=OUTAGE,
         match="subject",
@@ -487,7 +487,7 @@ KINDS: dict[str, Kind] = {
     ),
     "storage": Kind(
         CHECK,
-        "A full store refuses new keys or jobs. Writes made while the disk is full are lost if the node restarts.",
+        "A full store refuses new keys or jobs. A node that cannot write to its disk takes no write, and cannot vote.",
         "Free space in the named store, or on the disk of `node.data_dir`: the node then recovers. After any other "
         "error of the disk, fix its cause and restart the node. If its files are gone, try `mpreg backup` first. "
         "If the disk is only slow, move its other load away, or move `node.data_dir` to a faster one.",

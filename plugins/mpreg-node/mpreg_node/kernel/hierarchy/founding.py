@@ -69,7 +69,7 @@ class Founder(Timer):
         if state.awaits and state.settings.tier == "global" and state.now_ns >= self._report_ns:
             self._report_ns = state.now_ns + REFUSED_LOG_NS
             hint = "start those hubs, correct federation.seeds and federation.peers, or set federation.bootstrap_expect"
-            state.emit(None, JoinRefused(state.id, f"bootstrap: it decides nothing yet: {state.awaits}", hint))
+            state.emit(None, JoinRefused("nobody", f"this hub founds no global pool yet: {state.awaits}", hint))
 
     def _review(self) -> bool:
         """Return True if this node's record has changed."""

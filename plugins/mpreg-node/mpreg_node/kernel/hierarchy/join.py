@@ -459,7 +459,7 @@ class Joiner(Timer):
             if member.id != state.id and (is_seed or member.tier == "global"):
                 return ""
         why = self.refusal or f"no other hub answers at {', '.join(map(self._describe, seeds))}"
-        return f"this hub has seeds, and leads the global pool alone: {why}"
+        return f"this hub has seeds, and is alone in the global pool: {why}"
 
     def _report(self, by: str, reason: str, hint: str) -> None:
         """Report why this node has no hub. The same reason is repeated once in `REFUSED_LOG_NS`."""
