@@ -152,3 +152,22 @@ def test_doctor_shows_an_eventual_write_that_lost_to_a_decision(engine, tmp_path
         federation.world.network.heal()
         assert federation.wait(lambda: '"bob"' in findings(other, "lost_value"), 120)
         assert value(alone, "owner") == "ada"
+
+
+def test_jobs_without_room_in_the_merged_pool_wait_and_are_reported(engine, tmp_path, monkeypatch):
+    alone = {"new"}
+    apart = {"federation": {"seeds": (), "bootstrap_expect": 0}, "plugins": {"options": {}}}
+    configured(monkeypatch, lambda host: apart if host.name in alone else {})
+    with formed(calm(1, engine, "hubs:3", {"plugins.options.queues.max_jobs": 2}), tmp_path) as federation:
+        old = federation.hubs[0]
+        federation.newcomers.append(new := federation.node("new", "global", old.region))
+        start(new)
+        assert federation.wait(lambda: claims(new, "probe", 1), 60)
+        federation.call(new, lambda node: node.queue("mail").put(*range(12)))
+        new.kill()
+        alone.clear()
+        start(new)
+        assert federation.wait(lambda: "jobs wait at new for global" in findings(old, "jobs_not_merged"), 120)
+        done = jobs(old)
+        assert federation.wait(lambda: not findings(old, "jobs_not_merged"), 120)
+        assert sorted(done + jobs(old)) == list(range(12))

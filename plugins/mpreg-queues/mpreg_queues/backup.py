@@ -8,7 +8,7 @@ lost, it has another id, and all jobs of the backup are enqueued again.
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import groupby
+from itertools import batched, groupby
 from typing import Any
 
 from msgspec.structs import astuple
@@ -81,8 +81,9 @@ class QueueBackup:
 
         def enqueue(missing: Sequence[CopiedJob]) -> None:
             puts = [
-                Put(queue, "pool", tuple(map(self._new_job, group)))
+                Put(queue, "pool", batch)
                 for queue, group in groupby(missing, key=lambda job: job.queue)
+                for batch in batched(map(self._new_job, group), self._broker.options().max_jobs, strict=False)
             ]
             origins = {job.id: Origin(job.identity, job.failure, job.topic) for job in missing}
             self._put_next(iter(puts), origins, reply, Kept())
