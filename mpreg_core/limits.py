@@ -14,7 +14,9 @@ from mpreg_core.units import MIB, NS_PER_S
 
 WIRE_VERSION = 1  # of the envelope of frames
 """No bound: a node or a client with another version cannot connect."""
-PROTOCOL_VERSION = 10  # of the messages between nodes, and between them and their clients; 0.5.0 has this one
+PROTOCOL_VERSION = 11  # of the messages between nodes, and between them and their clients
+"""No bound."""
+PROTOCOL_VERSION_MIN = 10  # 0.5.0 has this one
 """No bound: a node or a client with a lower version cannot connect."""
 
 # frames

@@ -67,3 +67,9 @@ def test_a_hub_of_the_release_reads_the_capabilities_of_the_head(hubs):
 
         until(lambda: children()[regional.name] == 0, f"{hub.name} has the summary of {regional.name}")
         hub.must("PUT", "/api/state/mpreg.policy/pay", policy)
+
+
+def test_a_program_of_the_release_gets_the_eventual_keys_that_it_asks_for(release, hubs):
+    hubs["new"].must("PUT", "/api/state/decided", {"value": 0})
+    with release.start(release.python, PROBES / "keys_program.py", hubs["new"].routing, stdout=PIPE) as program:
+        assert program.stdout.read().split() == ["last_write_wins", "last_write_wins", "consensus"]

@@ -100,7 +100,7 @@ class NodeCore(Kernel):
         self.puts = ClientPuts(state, self.requests, self.replication, self.writes, self.decisions)
         self.messages = Messages(state, self.tables, self.pacer)
         binding_keys = BindingKeys(state, self.replication, self.decisions, self.messages.fanout.bound)
-        self.clients = Clients(state, self.requests, self.registry, services, self.messages)
+        self.clients = Clients(state, self.requests, self.registry, services, self.messages, self.replication)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)
         self.round_trips = RoundTrips(state)
         self.failback = Failback(state, self.uplink, self.joining)

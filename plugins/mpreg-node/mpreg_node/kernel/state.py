@@ -31,7 +31,7 @@ from mpreg_core.ids import (
     PoolTier,
     Tier,
 )
-from mpreg_core.limits import DRAIN_RETRY_MS, FRAME_BYTES_MAX, PROTOCOL_VERSION, WIRE_VERSION
+from mpreg_core.limits import DRAIN_RETRY_MS, FRAME_BYTES_MAX, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, WIRE_VERSION
 from mpreg_core.names import PARTS, Endpoint, tier_name
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
 from mpreg_node.kernel.actions import Action, Transmit, WriteRecord
@@ -50,7 +50,7 @@ from mpreg_node.wire.hub_summary import CORE_PROTOCOL_NAME, HubSummary, nodes_be
 IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
-CORE_PROTOCOL = Speaks("transport", CORE_PROTOCOL_NAME, PROTOCOL_VERSION, PROTOCOL_VERSION)
+CORE_PROTOCOL = Speaks("transport", CORE_PROTOCOL_NAME, PROTOCOL_VERSION_MIN, PROTOCOL_VERSION)
 """The entry of a member's record that has the version of the node's own messages."""
 
 
@@ -71,6 +71,7 @@ class NodeState:
     - `stands_by`: the node is a standby hub that has not taken over.
     - `founding`, `awaits`: whether this hub may found the pool that it leads, and why not (`hierarchy/founding.py`).
     - `expects_hubs`: the first voters of the global pool must include other global hubs.
+    - `disk_failure`: why the journal of the keys is not written now. The driver sets it.
     - `network`: the Vivaldi coordinates that the node has published.
     - `remembered`: the persistent state of the previous process run.
     - `losses`: journal -> how its files show that it lost records. An engine's entry goes once it has been told.
@@ -125,7 +126,7 @@ class NodeState:
         self.default_scope: Scope = self.chosen_scope() or "federation"
         self.stands_by = settings.stands_by_for is not None
         self.founding: Founding = ""
-        self.awaits = ""
+        self.awaits = self.disk_failure = ""
         self.expects_hubs = self.is_remembered = False
         self.parent: NodeId | None = None
         self.network: NetworkCoordinates | None = None

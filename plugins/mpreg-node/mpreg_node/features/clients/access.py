@@ -32,7 +32,7 @@ from mpreg_core.errors import (
     WrongVersionError,
 )
 from mpreg_core.ids import NodeId
-from mpreg_core.limits import CLIENTS_MAX, PROTOCOL_VERSION, WIRE_VERSION
+from mpreg_core.limits import CLIENTS_MAX, PROTOCOL_VERSION_MIN, WIRE_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.access.authorization import Action
@@ -55,7 +55,7 @@ def admit(
     federation = state.settings.federation
     if hello.wire != WIRE_VERSION:
         raise WrongVersionError(f"expected wire version {WIRE_VERSION}, got {hello.wire}")
-    if hello.protocol < PROTOCOL_VERSION and not hello.is_shortcut:  # the client's own hub has checked it
+    if hello.protocol < PROTOCOL_VERSION_MIN and not hello.is_shortcut:  # the client's own hub has checked it
         raise WrongVersionError("expected a client of mpreg 0.5.0 or later; upgrade the program through 0.5.0")
     if hello.federation not in ("", federation):
         raise WrongFederationError(f"this node is of federation {federation}, not {hello.federation}")

@@ -55,7 +55,7 @@ from mpreg_core.errors import (
     UnavailableError,
 )
 from mpreg_core.frames.codec import CLIENT_CHANNEL, Envelope, MessageDecoder
-from mpreg_core.limits import FLOWS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.limits import FLOWS_MAX, PROTOCOL_VERSION, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, Endpoint, is_id
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.access.authorization import Action, Authorization
@@ -74,6 +74,7 @@ from mpreg_node.features.clients.access import (
 )
 from mpreg_node.features.clients.messages import ClientMessages
 from mpreg_node.features.clients.offers import ShortcutOffers
+from mpreg_node.features.clients.protocol_10 import with_consistency
 from mpreg_node.features.clients.services import ClientServices
 from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.messages.messages import Messages
@@ -83,6 +84,7 @@ from mpreg_node.features.requests.lifecycle.replies import no_room
 from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
 from mpreg_node.features.requests.lifecycle.requests import BUDGET_MS_MAX, Requests
 from mpreg_node.features.requests.routing.subsets import Selection
+from mpreg_node.features.state.replication import Replication
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round, TimerQueue
@@ -122,12 +124,19 @@ class Clients(Feature):
     """
 
     def __init__(
-        self, state: NodeState, requests: Requests, registry: NodeRegistry, services: ClientServices, messages: Messages
+        self,
+        state: NodeState,
+        requests: Requests,
+        registry: NodeRegistry,
+        services: ClientServices,
+        messages: Messages,
+        replication: Replication,
     ) -> None:
         self._state = state
         self._requests = requests
         self._registry = registry
         self._services = services
+        self._replication = replication
         self.sessions: dict[Endpoint, ClientSession] = {}
         self._arrivals: dict[tuple[bool, str], dict[tuple[str, bool], tuple[int, Identity]]] = {}  # by kind and caller
         self.subscriptions = ClientMessages(state, messages, self.sessions)
@@ -259,7 +268,7 @@ class Clients(Feature):
         session = self.sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew, access=access)
         if identity.expires_ms:
             self._note_arrival(identity)
-        session.caller, session.acknowledges = (hello.home, name), hello.acknowledges
+        session.caller, session.protocol, session.acknowledges = (hello.home, name), hello.protocol, hello.acknowledges
         apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
         self._schedule_check(session)
@@ -306,6 +315,8 @@ class Clients(Feature):
         except MpregError as error:
             self._refuse(session, request, error)
             return
+        if session.protocol < PROTOCOL_VERSION:
+            request = with_consistency(request, self._replication)
         if request.target is None:
             flow = _open_flow(state.id, request.service, request.scope)
             if request.selector is not None:

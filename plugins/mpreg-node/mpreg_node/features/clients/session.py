@@ -9,6 +9,7 @@ from mpreg_client.wire.frames import Offer
 from mpreg_core.api.identity import Identity, Principal
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.frames.codec import CLIENT_CHANNEL
+from mpreg_core.limits import PROTOCOL_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_node.access.enforcement import Access
 from mpreg_node.kernel.state import NodeState
@@ -33,6 +34,7 @@ class ClientSession:
     principal: Principal | None = None
     """That of `access`, kept for the path of a request."""
     is_closed: bool = False
+    protocol: int = PROTOCOL_VERSION
     acknowledges: bool = False
     """It says when its program has read an at-least-once message."""
     caller: tuple[str, str] = ("", "")

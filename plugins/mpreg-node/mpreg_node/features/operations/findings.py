@@ -16,7 +16,7 @@ from msgspec import Meta, structs
 from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, NS_PER_S, ClusterId, Member, NodeId
-from mpreg_core.limits import INCARNATION_MAX, PROTOCOL_VERSION
+from mpreg_core.limits import INCARNATION_MAX, PROTOCOL_VERSION_MIN
 from mpreg_core.names import Name
 from mpreg_node.features.operations.finding import (
     FORGETFUL,
@@ -515,7 +515,7 @@ def _versions(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
     present = [entry for entry in stack.table if entry.member.status == "alive" and entry.member.version]
     members = [entry.member.id for entry in present if too_old(entry.member)]
     below = (stack.summaries.get(entry.member.id) for entry in present if not entry.member.leads(stack.tier))
-    hubs = (it for it in below if it is not None and it.protocol_min < PROTOCOL_VERSION)
+    hubs = (it for it in below if it is not None and it.protocol_min < PROTOCOL_VERSION_MIN)
     if old := members or sorted(f"{it.hub} or a node below it" for it in hubs):
         since_ms = _wall_ms(state, stack.changed_ns)
         yield finding_of("unsupported_release", stack.pool, since_ms, is_critical=True, names=listed(old))

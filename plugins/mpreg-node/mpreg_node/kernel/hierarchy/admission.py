@@ -5,7 +5,14 @@ from msgspec import msgpack
 from mpreg_core.contracts.members import Member
 from mpreg_core.frames.codec import FrameError
 from mpreg_core.ids import LOWER_POOL, UPPER_POOL
-from mpreg_core.limits import FRAME_BYTES_MAX, MEMBERS_PER_POOL_MAX, PROTOCOL_VERSION, WELCOME_MEMBERS_MAX, WIRE_VERSION
+from mpreg_core.limits import (
+    FRAME_BYTES_MAX,
+    MEMBERS_PER_POOL_MAX,
+    PROTOCOL_VERSION,
+    PROTOCOL_VERSION_MIN,
+    WELCOME_MEMBERS_MAX,
+    WIRE_VERSION,
+)
 from mpreg_core.names import tier_name
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.events import MemberIdContested
@@ -137,7 +144,7 @@ class Admission:
 
 def too_old(member: Member) -> tuple[str, str, str] | None:
     """Return the code, the reason and a hint if a node's release cannot work beside this one."""
-    if protocol_of(member) >= PROTOCOL_VERSION:
+    if protocol_of(member) >= PROTOCOL_VERSION_MIN:
         return None
     reason = f"expected mpreg 0.5.0 or later at {member.id}, got {member.version}"
     return "wire", reason, "upgrade through 0.5.0: all nodes must run it before any runs a later release"
@@ -152,12 +159,22 @@ def region_taken(stack: PoolStack, hub: Member) -> tuple[str, str, str] | None:
     if stack.tier != "global" or not (hub.founding and hub.leads("regional")):
         return None
     for other in (entry.member for entry in stack.table):
-        is_rival = hub.id not in (other.id, other.acts_for) and other.leads("regional") and other.region == hub.region
+        is_rival = other.id != hub.id and _share_region(other, hub) and not may_act_for(other, hub)
         is_older = other.status in ("alive", "suspect") and (other.started_ms, other.id) < (hub.started_ms, hub.id)
         if is_rival and (is_older if other.founding else other.status != "left" or other.draining):
             hint = f"set node.stands_by_for: {other.id}; if that is gone for good, run `mpreg force-leave {other.id}`"
             return "region", f"region {hub.region} has the regional hub {other.id} already", hint
     return None
+
+
+def may_act_for(other: Member, hub: Member) -> bool:
+    """True if a member is the standby that has taken a regional hub's pool over. One of 0.5.0 does not say so."""
+    is_silent = protocol_of(other) < PROTOCOL_VERSION and other.id != hub.id and _share_region(other, hub)
+    return other.acts_for == hub.id or is_silent
+
+
+def _share_region(other: Member, hub: Member) -> bool:
+    return other.leads("regional") and other.region == hub.region
 
 
 def _page(stack: PoolStack, held: Member | None) -> list[Member]:

@@ -12,7 +12,7 @@ from mpreg_core.contracts.events import JoinRefused
 from mpreg_core.contracts.members import Founding
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.frames import Refused
-from mpreg_node.kernel.hierarchy.admission import region_taken
+from mpreg_node.kernel.hierarchy.admission import may_act_for, region_taken
 from mpreg_node.kernel.hierarchy.join import REFUSED_LOG_NS, Joiner
 from mpreg_node.kernel.hierarchy.named_hubs import NamedHubs
 from mpreg_node.kernel.hierarchy.uplink import Uplink
@@ -106,7 +106,8 @@ class Founder(Timer):
         if upper is None or not self._uplink.attached():
             why = self._joining.refusal or "it has no global hub yet"
             return f"it founds the pool of its region only after it has joined the global pool: {why}"
-        if refusal := region_taken(upper, state.own_record("global")):  # two global hubs have admitted one each
+        me = state.own_record("global")
+        if refusal := region_taken(upper, me):  # two global hubs have admitted one each
             self._pools.leave(upper, refusal[1])
             self._uplink.move(None, refusal[1])
             self._joining.start_anew()
@@ -114,7 +115,7 @@ class Founder(Timer):
             if not state.draining:
                 state.set_phase("joining", refusal[1])
             return refusal[1]
-        if standbys := [member.id for member in upper.table.present() if member.acts_for == state.id]:
-            return f"it waits for its standby {standbys[0]}, which has the pool of its region"
+        if standbys := [member.id for member in upper.table.present() if may_act_for(member, me)]:
+            return f"it waits for {standbys[0]}, which has the pool of its region"
         has_one_hub = sum(member.leads("global") for member in upper.table.present()) == 1
         return upper.awaited() or ("" if has_one_hub or self._uplink.is_settled() else "it has just joined")
