@@ -175,7 +175,7 @@ async def test_a_journal_that_refused_a_record_is_written_anew_and_the_node_says
     core.on_refused = lambda now_ns, name: [WriteRecord(name, 4, b"all that there is", True)]
 
     def on_persisted(now_ns, name, token):
-        done.append((token, core.puts.disk_failure))
+        done.append((token, core.state.disk_failure))
         if token == 4:
             core.woken.set()
         return []

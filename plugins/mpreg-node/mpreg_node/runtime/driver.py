@@ -324,7 +324,7 @@ class Driver:
     def _note_disk(self) -> None:
         """Tell the node when the journal of its keys begins or ceases to fail."""
         if (failure := self.journal.failure_of(STATE_JOURNAL)) != self._disk_failure:
-            self.core.puts.disk_failure = self._disk_failure = failure
+            self.core.state.disk_failure = self._disk_failure = failure
 
     def _on_storage_failed(self, error: str) -> None:
         if self._has_core:  # else its first record finds the failure

@@ -116,18 +116,6 @@ class LinearizableAccess:
             if not caller:
                 raise
             return Late(late.stamp)
-        except NoQuorumError as error:
-            if obstacle := self._obstacle(call.scope):
-                error.message += f": {obstacle}"
-            raise
-
-    def _obstacle(self, scope: Scope) -> str:
-        """Return why this member cannot decide, if it knows more than that the other voters are silent."""
-        stack = self._core.state.deciding.get(self._core.replication.scopes.full(scope).pool)
-        if stack is None:
-            return ""
-        failure = self._driver.journal.failure_of(stack.consensus.journal.name)
-        return f"the disk is not writable: {failure}" if failure else stack.awaited()
 
     async def _act(self, call: StateCall, caller: NodeId) -> Any:
         above = self._core.replication.scopes.above(call.scope)

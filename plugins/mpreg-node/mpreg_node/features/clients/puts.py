@@ -38,7 +38,7 @@ _decode_delete = msgspec.json.Decoder(DeleteCall).decode
 
 
 class ClientPuts(Feature, Timer):
-    """Serves plain puts. The driver sets `disk_failure`, the reason why the keys' journal is not written."""
+    """Serves plain puts."""
 
     def __init__(
         self,
@@ -55,7 +55,6 @@ class ClientPuts(Feature, Timer):
         self._decisions = decisions
         self._unsynced: dict[str, int] = {}  # request -> the end of its wait for the disk
         self._at_handler: dict[str, str] = {}  # key -> its last write that is not plain, which no put may overtake
-        self.disk_failure = ""
         self.timed = (self,)
 
     def serve(self) -> None:
@@ -127,8 +126,8 @@ class ClientPuts(Feature, Timer):
     # eventual writes
 
     def _apply(self, request: str, call: PutCall, window: Window) -> None:
-        if self.disk_failure:
-            raise not_writable(self._state.id, self.disk_failure)
+        if self._state.disk_failure:
+            raise not_writable(self._state.id, self._state.disk_failure)
         entry, stamp = self._writes.put(call.key, call.value, call.scope, call.policy, call.ttl, call.ephemeral, window)
         end_ns = self._unsynced[request] = self._state.now_ns + ns(call.timeout)
         if end_ns < self.due_ns:

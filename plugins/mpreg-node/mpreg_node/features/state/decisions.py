@@ -98,13 +98,14 @@ class DecisionMade(Struct, frozen=True):
     """The outcome of a proposal of this node. `entry` is the key as the decision left it, None if it is gone.
 
     `applied` is true only if the proposal was committed and the store took the decision. `is_void` is true if it was
-    committed in an epoch that a restore has ended.
+    committed in an epoch that a restore has ended. `obstacle` is appended to the message of a timeout.
     """
 
     decided: Decided
     applied: bool
     entry: StateEntry | None = None
     is_void: bool = False
+    obstacle: str = ""
 
     @property
     def overtaken(self) -> bool:
@@ -126,7 +127,8 @@ class DecisionMade(Struct, frozen=True):
         if self.applied or self.overtaken:
             return
         if self.decided.status == "timeout":
-            raise NoQuorumError("timed out without a quorum: the outcome of the write is unknown", where=node)
+            message = f"timed out without a quorum{self.obstacle}: the outcome of the write is unknown"
+            raise NoQuorumError(message, where=node)
         if not all(self.decided.votes.values()):
             raise ConflictError("the voters rejected the write", where=key)
         raise UnavailableError(NO_ROOM, where=node)
@@ -204,7 +206,7 @@ class Decisions(Feature):
         self.events = {
             Decided: self.on_decided,
             MemberChanged: self._on_member,
-            ReadDone: lambda _, event: self.on_read_done(event),
+            ReadDone: self.on_read_done,
             SnapshotInstalled: self.on_snapshot,
         }
         self.timed = (self._overdue,)
@@ -516,7 +518,9 @@ class Decisions(Feature):
             self._on_room(stack.pool, event, is_refused=is_refused)
         if event.proposal in self._waiting:
             if applied is None:
-                self._answer(event.proposal, DecisionMade(event, applied=False, is_void=self._is_void(event)))
+                self._answer(
+                    event.proposal, DecisionMade(event, False, None, self._is_void(event), self._obstacle(stack))
+                )
                 return
             if self._present.get(stack.pool) != self._state.woke_ns:
                 self._confirm_first(stack.pool, event.proposal)
@@ -599,12 +603,19 @@ class Decisions(Feature):
             self.on_leased(full)
         return full
 
-    def on_read_done(self, event: ReadDone) -> None:
+    def _obstacle(self, stack: PoolStack) -> str:
+        """Return why this member cannot decide, in brackets, if it knows more than that other voters are silent."""
+        failure = self._state.disk_failure
+        why = f"the disk is not writable: {failure}" if failure else stack.awaited()
+        return f" ({why})" if why else ""
+
+    def on_read_done(self, stack: PoolStack, event: ReadDone) -> None:
         """Complete a linearizable read."""
         if event.ok:
             self._answer(event.read, ReadReady())
         else:  # a read changes nothing
-            self._answer(event.read, NoQuorumError(event.reason or "no quorum", where=self._state.id, definite=True))
+            message = (event.reason or "no quorum") + self._obstacle(stack)
+            self._answer(event.read, NoQuorumError(message, where=self._state.id, definite=True))
 
     def on_pool(self, stack: PoolStack) -> None:
         """A checkpoint of the pool's engine covers what the pool decided. A new member has missed no restore."""
