@@ -213,7 +213,7 @@ class SuccessionChanged(Event, frozen=True):
 
 
 class RegionContested(Event, frozen=True):
-    """Another regional hub leads the same region as this one, and neither of them stands by for the other."""
+    """Another regional hub has led this region for longer. This hub becomes its standby until it stops."""
 
     hub: NodeId
     region: Region

@@ -46,9 +46,12 @@ def is_compaction_due(tombstones: int, keys: int) -> bool:
 
 
 def begun_at(horizon: Horizon, wall_ms: int) -> Horizon:
-    """The horizon of an engine with voters whose memory begins at this time at the earliest."""
+    """The horizon of an engine with voters whose memory begins at this time at the earliest.
+
+    Before its bootstrap, the time is 0. The engine then has no origin.
+    """
     oldest = max(horizon.oldest, wall_ms)
-    return Horizon(oldest, horizon.floor, origin=oldest)
+    return Horizon(oldest, horizon.floor, origin=oldest if wall_ms else horizon.origin)
 
 
 def next_horizon(horizon: Horizon, tombstones: Collection[int]) -> Horizon:

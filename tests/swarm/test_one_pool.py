@@ -36,9 +36,9 @@ def claims(hub, key, value, scope="federation"):
     return True
 
 
-def value(hub, key):
+def value(hub, key, scope="federation"):
     try:
-        return hub.federation.call(hub, lambda node: node.state.get(key)).value
+        return hub.federation.call(hub, lambda node: node.state.get(key, scope=scope)).value
     except MpregError:
         return None
 
@@ -171,3 +171,48 @@ def test_jobs_without_room_in_the_merged_pool_wait_and_are_reported(engine, tmp_
         done = jobs(old)
         assert federation.wait(lambda: not findings(old, "jobs_not_merged"), 120)
         assert sorted(done + jobs(old)) == list(range(12))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_first_write_of_the_established_pool_stays(engine, seed, tmp_path, monkeypatch):
+    """Both writes are proposed before their engines are founded."""
+    alone = {"new"}
+    apart = {"federation": {"seeds": (), "bootstrap_expect": 0}}
+    configured(monkeypatch, lambda host: apart if host.name in alone else {})
+    with formed(calm(seed, engine, "hubs:3", {}), tmp_path) as federation:
+        old = federation.hubs[0]
+        for hub in federation.hubs:
+            hub.kill()
+            hub.wipe()
+        start(*federation.hubs)
+        assert claims(old, "owner", "ada")
+        federation.newcomers.append(new := federation.node("new", "global", old.region))
+        start(new)
+        assert claims(new, "owner", "bob")
+        new.kill()
+        alone.clear()
+        start(new)
+        federation.world.run(150)
+        assert {value(hub, "owner") for hub in (*federation.hubs, new)} == {"ada"}
+        assert '"bob"' in findings(old, "lost_value")
+
+
+@pytest.mark.parametrize("layout", ["region:2", "planet:2"])
+def test_a_second_hub_with_a_stored_pool_of_the_region_becomes_a_standby(engine, layout, tmp_path, monkeypatch):
+    alone = {"second"}
+    apart = {"node": {"parent_hub": None}, "federation": {"seeds": (), "peers": {}}}
+    configured(monkeypatch, lambda host: apart if host.name in alone else {})
+    with formed(calm(1, engine, layout, {}), tmp_path) as federation:
+        top, first = federation.hubs[:2]
+        assert claims(first, "owner", "ada", "region")
+        federation.newcomers.append(second := federation.node("second", "regional", first.region, top))
+        start(second)
+        assert federation.wait(lambda: claims(second, "owner", "bob", "region"), 60)
+        for _ in range(2):
+            second.kill()
+            alone.clear()
+            start(second)
+            assert federation.wait(lambda: second.api._state.stands_by, 30)
+        assert federation.wait(lambda: '"bob"' in findings(first, "lost_value"), 150)
+        assert value(second, "owner", "region") == "ada"
+        assert [claims(hub, "lock", 1, "region") for hub in (second, first)] == [True, False]

@@ -7,10 +7,8 @@ from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Coordinates
-from mpreg_core.contracts.events import RegionContested, RegionDoubted
+from mpreg_core.contracts.events import RegionDoubted
 from mpreg_node.features.operations.regions import REGION_KM_MAX, Regions
-from mpreg_node.kernel.hierarchy.founding import Founder
-from mpreg_node.kernel.member_table import MemberEntry
 
 
 def test_a_region_is_doubted_if_its_hub_is_in_another_part_of_the_world(federation):
@@ -38,22 +36,6 @@ def test_a_region_is_doubted_if_its_hub_is_in_another_part_of_the_world(federati
 
 
 @pytest.mark.slow
-def test_a_rival_is_told_of_if_it_stays_and_again_if_it_comes_back(federation):
-    fed = formed(federation, regions=("us",), hubs=1)
-    state = fed.world.nodes["r-us"].core.state
-    members, (looks,) = state.upper_stack().table._entries, Regions(state).timed
-    told = []
-    for is_there in (1, 0, 1, 1, 1, 0, 1, 1):
-        members.pop("r-us-2", None)
-        if is_there:
-            members["r-us-2"] = MemberEntry(replace(state.own_record("global"), id="r-us-2"), 0)
-        looks.on_deadline()
-        told.append([event.hub for _, event in state.events if isinstance(event, RegionContested)])
-        state.events.clear()
-    assert told == [[], [], [], ["r-us-2"], [], [], [], ["r-us-2"]]
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize(("place", "doubted"), [(Coordinates(39.9, -75.2), 0), (Coordinates(50.1, 8.7), 1)])
 def test_a_node_whose_place_does_not_go_with_its_region_says_so_once(federation, place, doubted):
     fed = formed(federation, regions=("us",), hubs=1, clusters=0)
@@ -66,19 +48,3 @@ def test_a_node_whose_place_does_not_go_with_its_region_says_so_once(federation,
     told = [o.event for o in odd.events if isinstance(o.event, RegionDoubted)]
     assert len(told) == doubted
     assert all((each.hub, each.region) == ("l-us-1", "us") and 6_000 < each.distance_km < 7_000 for each in told)
-
-
-@pytest.mark.slow
-def test_two_hubs_that_lead_one_region_are_told_of_in_both_once(federation, monkeypatch):
-    fed = federation()
-    fed.grow()
-    with monkeypatch.context() as patch:  # as a hub that has stored a pool of its own
-        patch.setattr(Founder, "prepare", lambda self: None)
-        fed.add("r-us-2", "regional", "us", "g")
-        fed.world.run_until(fed.complete, 10)
-    fed.world.run(60)
-    told = {
-        name: [o.event.hub for o in fed.world.nodes[name].events if isinstance(o.event, RegionContested)]
-        for name in ("r-us", "r-us-2", "r-eu", "g")
-    }
-    assert told == {"r-us": ["r-us-2"], "r-us-2": ["r-us"], "r-eu": [], "g": []}

@@ -233,8 +233,8 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
     PoolLeft: lambda pool, event: (INFO, f"left {pool}: {event.reason}"),
     RegionContested: lambda pool, event: (
         WARNING,
-        f"{event.hub} leads region {event.region}, too: "
-        "give one of the two another node.region, or have it stand by: node.stands_by_for",
+        f"{event.hub} leads region {event.region}, too, so this hub becomes its standby, and their pools merge; "
+        f"set node.stands_by_for: {event.hub}",
     ),
     RegionDoubted: lambda pool, event: (
         WARNING,

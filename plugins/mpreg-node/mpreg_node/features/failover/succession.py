@@ -3,20 +3,26 @@
 The pool's consensus engine elects the successor by a compare-and-swap on `LEAD_KEY`. So at most one of several
 standbys, or of two sides of a partition, is promoted. When the primary returns, the standby steps down. A pool without
 a quorum elects none, and its members look for other hubs.
+
+Two regional hubs may each have stored a pool of one region. The one that started later then becomes the other's
+standby. So it joins that hub's pool, and their engines merge (`state/rival_pools.py`).
 """
+
+from dataclasses import replace
 
 from msgspec import Struct
 
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope
-from mpreg_core.contracts.events import MemberChanged, SuccessionChanged
+from mpreg_core.contracts.events import MemberChanged, RegionContested, SuccessionChanged
 from mpreg_core.errors import MpregError
 from mpreg_core.ids import LOWER_POOL, PoolTier
 from mpreg_core.limits import WIRE_VERSION
-from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.state.decisions import DecisionMade, Decisions
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.frames import Hello
+from mpreg_node.kernel.hierarchy.admission import are_rivals
 from mpreg_node.kernel.hierarchy.join import Joiner
 from mpreg_node.kernel.hierarchy.uplink import MOVED_NS, serves
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -44,7 +50,7 @@ SCOPES: dict[PoolTier, Scope] = {"regional": "region", "global": "federation"}
 
 
 class Succession(Feature):
-    """Promotes and demotes this hub. It is inactive unless the node is a standby."""
+    """Promotes and demotes this hub. It is inactive unless the node is a standby, or has a rival."""
 
     def __init__(self, state: NodeState, joining: Joiner, pools: Pools, decisions: Decisions) -> None:
         self._state = state
@@ -55,8 +61,8 @@ class Succession(Feature):
         self._since_ns: int | None = None  # when the pool lost its hub, or the primary returned
         self._probe_ns = 0
         self._is_campaigning = False
-        if state.settings.stands_by_for:
-            self._round = Round(state, lambda: CHECK_NS, self._check)
+        if state.settings.stands_by_for or state.settings.tier == "regional":
+            self._round = Round(state, lambda: CHECK_NS if state.settings.stands_by_for else NEVER_NS, self._check)
             self.timed = (self._round,)
             self.events = {MemberChanged: self._on_member}
 
@@ -66,6 +72,8 @@ class Succession(Feature):
             self._round.hurry()
             if event.change in ("joined", "recovered"):
                 self._probe_ns = self._state.now_ns + MOVED_NS
+        elif stack.tier == "global" and event.member.region == self._state.settings.region:
+            self._round.hurry()
 
     def _check(self) -> None:
         """Check whether the pool has its primary."""
@@ -73,12 +81,27 @@ class Succession(Feature):
         stack = state.stack_of(self._tier)
         if stack is None or state.phase == "stopped":
             return
+        self._yield_to_rival()
+        if not state.settings.stands_by_for:
+            return
         if leaving := next((other for other in state.lowest_first() if other.is_leaving), None):
             self._leave_when_idle(leaving, stack)
         elif state.stands_by:
             self._check_as_standby(stack)
         else:
             self._check_as_active(stack)
+
+    def _yield_to_rival(self) -> None:
+        state, upper = self._state, self._state.stack_of("global")
+        if upper is None or state.settings.tier != "regional" or state.founding:
+            return
+        me = state.own_record("global")
+        rivals = (it for it in upper.table.present() if are_rivals(it, me) and not it.founding)
+        if (first := min((me, *rivals), key=lambda it: (it.started_ms, it.id))) is not me:
+            state.settings = replace(state.settings, stands_by_for=first.id, primary_address=first.address)
+            state.emit(upper, RegionContested(first.id, first.region))
+            state.announce()
+            self._round.hurry()
 
     def _check_as_standby(self, stack: PoolStack) -> None:
         state, present = self._state, stack.table.present()

@@ -159,12 +159,18 @@ def region_taken(stack: PoolStack, hub: Member) -> tuple[str, str, str] | None:
     if stack.tier != "global" or not (hub.founding and hub.leads("regional")):
         return None
     for other in (entry.member for entry in stack.table):
-        is_rival = other.id != hub.id and _share_region(other, hub) and not may_act_for(other, hub)
         is_older = other.status in ("alive", "suspect") and (other.started_ms, other.id) < (hub.started_ms, hub.id)
-        if is_rival and (is_older if other.founding else other.status != "left" or other.draining):
+        may_have_pool = not other.founding or (other.founding == "ready" and other.status == "failed")
+        if are_rivals(other, hub) and ((other.status != "left" or other.draining) if may_have_pool else is_older):
             hint = f"set node.stands_by_for: {other.id}; if that is gone for good, run `mpreg force-leave {other.id}`"
             return "region", f"region {hub.region} has the regional hub {other.id} already", hint
     return None
+
+
+def are_rivals(other: Member, hub: Member) -> bool:
+    """True if two hubs lead one region, and are neither a hub and its standby, nor two standbys of one hub."""
+    are_related = hub.id == other.id or may_act_for(other, hub) or hub.acts_for in {other.id, other.acts_for} - {None}
+    return hub.leads("regional") and _share_region(other, hub) and not are_related
 
 
 def may_act_for(other: Member, hub: Member) -> bool:

@@ -172,7 +172,7 @@ class Joiner(Timer):
             missing = [hub for hub in self.book.to_join() if upper.table.get(hub.hub) is None]
             seeds: tuple[Address, ...] = ()
             if self._seeds_ns <= state.now_ns:
-                self._seeds_ns, seeds = state.now_ns + HOME_GUIDE_NS, self._unmet(upper)
+                self._seeds_ns, seeds = state.now_ns + WAIT_MAX_NS, self._unmet(upper)
                 self.names.refresh()
             if not missing and not seeds:
                 return CHECK_NS
