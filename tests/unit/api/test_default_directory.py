@@ -1,6 +1,7 @@
 """A hub keeps its data without being told to, and no change of its identity hides that data."""
 
 import shutil
+import socket
 
 import pytest
 import yaml
@@ -21,7 +22,7 @@ def anyio_backend():
 
 @pytest.fixture
 def hub(tmp_path, plugins):
-    def make(file="hub.yaml", federation="one", **node):
+    def make(file="hub.yaml", federation="one", sets=(), **node):
         data = {
             "node": {"hub_tier": "global", **node},
             "federation": {"name": federation},
@@ -29,7 +30,7 @@ def hub(tmp_path, plugins):
             "consensus": {"starts_alone": True},
         }
         (tmp_path / file).write_text(yaml.safe_dump(data))
-        config, problems = read_config(tmp_path / file, env={"XDG_STATE_HOME": str(tmp_path / "state")})
+        config, problems = read_config(tmp_path / file, sets=sets, env={"XDG_STATE_HOME": str(tmp_path / "state")})
         assert not problems
         return Node(config, plugins=plugins, services=False)
 
@@ -89,6 +90,42 @@ async def test_a_change_that_would_hide_data_is_refused(hub, change, advice):
             pass
     async with hub(**identity) as running:
         assert (await running.state.get("k", scope="region")).value == 1
+
+
+async def test_a_directory_of_an_earlier_format_hides_no_data_either(hub, tmp_path):
+    async with hub(id="a", hub_tier="regional", region="eu") as running:
+        await running.state.put("k", 1, scope="region")
+    (tmp_path / "state/mpreg/a/owner.json").unlink()
+    with pytest.raises(StorageError, match="expected no data of pool regional:eu"):
+        async with hub(id="a", hub_tier="regional", region="europe"):
+            pass
+
+
+async def test_one_file_runs_under_several_ids_but_its_own_id_cannot_change(hub):
+    network = ["network.membership_port=" + str(free_port())]
+    for sets in ([], ["node.id=b"], ["node.id=c"]):
+        async with hub(id="a", sets=network + sets) as running:
+            await running.state.put("k", 1, if_absent=True)
+    with pytest.raises(StorageError, match="expected the data of node d, got that of a"):
+        async with hub(id="d", sets=network):
+            pass
+
+
+async def test_hubs_without_an_id_are_told_apart_by_their_file_or_their_address(hub, monkeypatch):
+    first, second = (["network.membership_port=" + str(free_port())] for _ in range(2))
+    async with hub("release-1.yaml", sets=first) as running:
+        await running.state.put("k", 1)
+    with pytest.raises(StorageError, match="expected the data of this hub, got that of one at"):
+        async with hub("other.yaml", sets=second):
+            pass
+    monkeypatch.setattr("socket.gethostname", lambda: "renamed")
+    async with hub("release-2.yaml", sets=first) as running:
+        assert (await running.state.get("k")).value == 1
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return server.getsockname()[1]
 
 
 async def test_a_removed_directory_takes_no_further_write(hub, tmp_path):

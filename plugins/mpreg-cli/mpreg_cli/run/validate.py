@@ -31,11 +31,12 @@ def command(
 def validate(file: str, specs: tuple[str, ...] = (), sets: tuple[str, ...] = (), backend: str = "asyncio") -> bool:
     """Check one file as `mpreg run` does before it binds a port, and say what is wrong; True if nothing is."""
     from mpreg_cli.operate.security.config_in_force import stored_record
-    from mpreg_core import MpregError
+    from mpreg_core import MpregError, StorageError
     from mpreg_node import ConfigProblems
     from mpreg_node.config.load import read_config
     from mpreg_node.plan import plan_of
     from mpreg_node.plugins.discovery import plugins_for
+    from mpreg_node.storage.owner import check_owner
 
     problems: list[object] = []
     warnings: tuple[object, ...] = ()
@@ -45,6 +46,10 @@ def validate(file: str, specs: tuple[str, ...] = (), sets: tuple[str, ...] = (),
         plugins, missing = plugins_for(config)  # the rest of the file may have problems, too
         problems += [*found, *(f"{file}: {error}" for error in missing)]
         warnings = plan_of(config, plugins, specs, backend=backend, record=stored_record(config)).warnings
+        try:
+            check_owner(config)
+        except StorageError as error:  # flags of `mpreg run` may still change the id, the tier and the region
+            warnings += (f"{file}: `mpreg run` would refuse to start: {error}",)
     except ConfigProblems as error:
         problems += error.problems
     except MpregError as error:

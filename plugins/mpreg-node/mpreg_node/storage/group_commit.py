@@ -311,6 +311,8 @@ class JournalWriter:
             by_journal.pop(name, None)
         why = error.strerror if isinstance(error, OSError) else in_words(error)
         consequence = f"the journal {name:.80} takes no records until a restart"
+        if isinstance(error, DirectoryGoneError):
+            consequence += "; put the files back first, or save what the node has with `mpreg backup`"
         self._report(self._lost, name, f"{why}: {consequence} ({self._folder})")
 
     def _report(self, reasons: dict[str, str], name: str, failure: str) -> None:

@@ -7,6 +7,7 @@ describes the node that ran there last. By it, a node tells a neighbour from its
 import os
 from contextlib import suppress
 from pathlib import Path
+from urllib.parse import unquote
 
 import msgspec
 from msgspec import Struct
@@ -17,6 +18,7 @@ from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import PoolId, Tier
 from mpreg_core.names import pool_id, tier_name
 from mpreg_node.config.model import NodeConfig
+from mpreg_node.config.problems import Layer
 from mpreg_node.kernel.bindings import NODE_JOURNAL
 from mpreg_node.storage.folders import folder_of, is_locked
 
@@ -27,7 +29,8 @@ class Owner(Struct, frozen=True):
     """A node's identity, without its id.
 
     - `listens`: its configured host and membership port. It is empty if the system chooses the port.
-    - `config_file`: the path of its configuration, if it has one.
+    - `config_file`: the path of its configuration. It is empty if a flag or a variable names the id, because several
+      nodes may then run from one file.
     - `has_id`: its configuration names the id.
     """
 
@@ -43,8 +46,9 @@ class Owner(Struct, frozen=True):
         """Return the owner that a configuration describes."""
         node, network = config.node, config.network
         listens = f"{network.listen_host}:{network.membership_port}" if network.membership_port else ""
-        has_id = ("node", "id") in config.origins
-        return cls(config.federation.name, node.region, node.hub_tier, listens, config.file, has_id)
+        origin = config.origins.get(("node", "id"))
+        file = config.file if origin is None or origin.layer == Layer.FILE else ""
+        return cls(config.federation.name, node.region, node.hub_tier, listens, file, origin is not None)
 
     def pools(self, node: str) -> set[PoolId]:
         """Return the pools whose decisions a hub keeps."""
@@ -90,19 +94,24 @@ def earlier_ids(config: NodeConfig) -> list[str]:
 
 
 def _was_own(folder: Path, config: NodeConfig) -> bool:
-    """All hubs of a user share the default directory. So there, only a hub of the same configuration file counts."""
+    """A node is known by its configuration file or by its address.
+
+    All hubs of a user share the default directory, and many use the same address. So there, the address counts only
+    among nodes without an id.
+    """
     try:
         stored = read_owner(folder)
     except StorageError:  # its own node reports that
         return False
     if stored is None:  # it has one of the formats without that file
-        return True
+        return not is_locked(folder)
     own = Owner.of(config)
-    have_no_id = not (stored.has_id or own.has_id)
-    has_same_file = stored.config_file == own.config_file and bool(own.config_file or have_no_id)
-    if ("node", "data_dir") not in config.origins and not has_same_file:
-        return False
-    return have_no_id or stored.listens == own.listens != ""
+    have_no_id, has_address = not (stored.has_id or own.has_id), stored.listens == own.listens != ""
+    if ("node", "data_dir") in config.origins:
+        return have_no_id or has_address
+    if stored.config_file == own.config_file and own.config_file:
+        return True
+    return have_no_id and (has_address or (stored.config_file, stored.listens) == (own.config_file, own.listens))
 
 
 def check_owner(config: NodeConfig) -> None:
@@ -117,19 +126,33 @@ def check_owner(config: NodeConfig) -> None:
             f"{' or '.join(earlier)}; to start without it, create the empty folder {folder}"
         )
         raise StorageError(message, where=node.data_dir)
-    if (stored := read_owner(folder)) is None:
-        return
-    if stored.federation != own.federation:
+    if (stored := read_owner(folder)) is not None and stored.federation != own.federation:
         message = (
             f"expected the data of federation {own.federation}, got that of {stored.federation}; set federation.name "
             f"back, or give this node another node.data_dir; if you are renaming the federation, delete {OWNER} here"
         )
         raise StorageError(message, where=str(folder))
-    for pool in sorted(stored.pools(node.id) - own.pools(node.id)):
-        if any(folder.glob(journals := f"{folder_of(f'{pool}/')}*")):
-            message = (
-                f"expected no data of pool {pool}, which a {tier_name(own.tier)} node of region {own.region} cannot "
-                f"serve; set node.region and node.hub_tier back to {stored.region} and {tier_name(stored.tier)}; to "
-                f"give up this node's copy of that pool's keys, locks and jobs, move {journals} out of this folder"
-            )
-            raise StorageError(message, where=str(folder))
+    if stored is not None and not (own.has_id or stored.has_id or _was_own(folder, config)):
+        message = (
+            f"expected the data of this hub, got that of one at {stored.listens or 'another address'}, with "
+            f"{stored.config_file or 'no configuration file'}; to use it, set node.id to {node.id}; else set another id"
+        )
+        raise StorageError(message, where=str(folder))
+    found, served = _stored_pools(folder), own.pools(node.id)
+    if stored is not None:
+        found &= stored.pools(node.id)
+    elif served <= found:  # the node has run like this before, so its other journals were left behind earlier
+        return
+    for pool in sorted(found - served):
+        back = f" to {stored.region} and {tier_name(stored.tier)}" if stored else ""
+        message = (
+            f"expected no data of pool {pool}, which a {tier_name(own.tier)} node of region {own.region} cannot "
+            f"serve; set node.region and node.hub_tier back{back}; to give up this node's copy of that pool's keys, "
+            f"locks and jobs, move {folder_of(f'{pool}/')}* out of this folder"
+        )
+        raise StorageError(message, where=str(folder))
+
+
+def _stored_pools(folder: Path) -> set[PoolId]:
+    """Return the pools of which a folder has a journal. Such a journal's name is `POOL/PART`."""
+    return {unquote(path.name).partition("/")[0] for path in folder.glob(f"*{folder_of('/')}*")}
