@@ -82,3 +82,13 @@ async def test_a_failure_is_reported_costs_no_backup_and_heals(node, options, tm
             broken.undo()
             await until(lambda: not reasons(g) and len([*files[0].parent.iterdir()]) == 2)
             assert (gauge(g, "overdue"), files[0].exists()) == (0, False)
+
+
+async def test_the_last_backup_of_a_pool_that_has_lost_its_data_stays(node, options, tmp_path):
+    options["backup"]["keep"] = 1
+    last, older = earlier(tmp_path / "g/global", 7, 8)
+    for file in (last, older):
+        file.write_text('{"origin": 7}\n')
+    async with node("g", "global", "eu", options=options):
+        await until(lambda: not older.exists(), 30)
+    assert last.exists()

@@ -22,6 +22,7 @@ from mpreg_core import ConflictError, Json, MpregError, NodeId, NotFoundError, P
 from mpreg_node import FeatureAccess
 from mpreg_node.crdt.copies import CopyEntry
 from mpreg_node.features.backup.feature import Backup, Needs
+from mpreg_node.features.state.origins import horizon_of
 
 FORMAT = 1
 """The version of the format. A reader refuses a higher one."""
@@ -90,7 +91,7 @@ class BackupApi:
         is_complete = await self._catch_up(pool) and is_current
         memory, jobs = await self._jobs(pool)
         with self._access.step():
-            keys = self._backup.copies(pool).parts(pool)
+            keys, horizon = self._backup.copies(pool).parts(pool), horizon_of(self._backup.stack(pool))
         me = self._access.node.status().node
         header = {
             "mpreg": "backup",
@@ -100,6 +101,7 @@ class BackupApi:
             "federation": me.federation,
             "taken": datetime.now(UTC).isoformat(timespec="milliseconds"),
             "complete": is_complete,
+            "origin": horizon.origin if horizon is not None else 0,
         }
         if security := msgspec.to_builtins(self._access.node.feature("security").summary()):
             header["security"] = security

@@ -1,12 +1,14 @@
 """The scheduled backups of one pool on disk. Their names have their times, so the schedule needs no other state."""
 
 import errno
+import json
 import os
 import shutil
 import time
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
+from itertools import pairwise
 from pathlib import Path
 from typing import BinaryIO
 
@@ -55,9 +57,15 @@ class BackupFolder:
 
     async def prune(self, keep: int) -> None:
         """Delete all but the newest complete backups. Files with other names stay."""
-        found = await run_sync(self._complete)
-        for file in (*(found[taken_s] for taken_s in sorted(found)[:-keep]), self.path / INCOMPLETE):
+        for file in (*await run_sync(self._obsolete, keep), self.path / INCOMPLETE):
             await anyio.Path(file).unlink(missing_ok=True)
+
+    def _obsolete(self, keep: int) -> list[Path]:
+        """A pool that has lost its data is founded anew. The last backups before `keep` such foundings stay too."""
+        files = [file for _, file in sorted(self._complete().items())]
+        origins = list(map(_origin_of, files))
+        last = [file for file, (own, later) in zip(files, pairwise(origins), strict=False) if own and own != later]
+        return [file for file in files[:-keep] if file not in last[-keep:]]
 
     def _complete(self) -> dict[float, Path]:
         """The backups by time. One from a clock that was ahead is left out: it would displace all new ones."""
@@ -73,3 +81,10 @@ class BackupFolder:
         if is_shared and shutil.disk_usage(self.path).free < len(line) + JOURNAL_RESERVE_BYTES:
             raise OSError(errno.ENOSPC, f"the journal needs the last {JOURNAL_RESERVE_BYTES >> 20} MiB of this disk")
         file.write(line + b"\n")
+
+
+def _origin_of(file: Path) -> object:
+    """Return the origin of the engine that a backup is from, or None if its header has none."""
+    with file.open("rb") as lines, suppress(ValueError, AttributeError):
+        return json.loads(lines.readline()).get("origin")
+    return None
