@@ -79,3 +79,68 @@ def test_a_subscriber_that_reads_nothing_is_ended_and_blocks_no_other_topic(fede
     goes_on.append(True)
     assert federation.wait(lambda: got and isinstance(got[-1], OverloadedError), 10)
     assert got[:3] == [0, 1, 2]
+
+
+async def fill(node, topic):
+    """Publish until there is no room. Return the error."""
+    try:
+        for number in range(5 * ROOM):
+            await node.publish(topic.format(number), number, at_least_once=True, timeout=1)
+    except OverloadedError as error:
+        return error
+
+
+def test_a_slow_subscriber_of_a_wildcard_blocks_no_other_topic(federation, reader):
+    async def read(host):
+        async with host.api.subscribe("orders.*.created") as messages:
+            async for _ in messages:
+                await anyio.sleep(20)
+
+    async def publish(client):
+        error = await fill(client, "orders.{}.created")
+        for topic in ("orders.refund", "invoices.paid") * ROOM:
+            await client.publish(topic, 1, at_least_once=True, allow_no_receivers=True, timeout=1)
+        return error.message
+
+    reader.run(read)
+    publisher = federation.client("shop", [federation.hubs[0]])
+    federation.world.run(5)
+    assert "of the patterns 'orders.*.created'" in federation.call(publisher, publish)
+
+
+def member(got, pause_s=0, leaves=False):
+    async def read(host):
+        async with host.api.subscribe("orders", queue="shop") as messages:
+            await anyio.sleep(pause_s)
+            if leaves:
+                return
+            try:
+                async for message in messages:
+                    got.append(message.payload)
+            except OverloadedError as error:
+                got.append(error)
+
+    return read
+
+
+@pytest.mark.parametrize("leaves", [False, True], ids=["stays", "leaves"])
+def test_a_stuck_member_of_a_group_starves_no_other_and_loses_nothing(federation, reader, leaves):
+    got = []
+    healthy = federation.client("healthy", [federation.hubs[0]])
+    reader.run(member([], 30 if leaves else 1000, leaves))
+    assert federation.wait(lambda: healthy.is_running, 10)
+    healthy.run(member(got))
+    federation.world.run(2)
+    assert federation.call(federation.hubs[0], lambda node: fill(node, "orders")) is None
+    assert federation.wait(lambda: set(got) == set(range(5 * ROOM)), 70)
+
+
+def test_the_only_member_of_a_group_is_ended_and_its_successor_gets_its_messages(federation, reader):
+    stuck, got = [], []
+    reader.run(member(stuck, 80))
+    federation.world.run(2)
+    assert federation.call(federation.hubs[0], lambda node: fill(node, "orders"))
+    assert federation.wait(lambda: stuck, 90)
+    assert [type(it) for it in stuck] == [OverloadedError]
+    reader.run(member(got))
+    assert federation.wait(lambda: set(range(ROOM // 4)) <= set(got), 200)  # the small feed drops some at first

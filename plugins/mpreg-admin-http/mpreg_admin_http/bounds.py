@@ -2,6 +2,7 @@
 
 import socket
 
+from mpreg_core.limits import UNREAD_S_MAX
 from mpreg_core.sockets import connections_max
 
 HEADER_BYTES_MAX = 16 * 1024
@@ -11,8 +12,11 @@ KEEP_ALIVE_S = 30
 HEAD_S = 10
 """Time limit for the head of a request, from its first byte or from the start of the connection (Slowloris)."""
 
-UNREAD_S = 30
-"""A connection is closed if its client reads nothing for this long (TCP user timeout, RFC 5482)."""
+UNREAD_S = 2 * UNREAD_S_MAX
+"""A connection is closed if its client reads nothing for this long (TCP user timeout, RFC 5482).
+
+A subscriber may pause for `UNREAD_S_MAX`, and then gets an error that it must have time to read.
+"""
 
 STOP_S = 0.8
 """Time after which a stopping server aborts the remaining connections."""

@@ -110,14 +110,15 @@ def _readings(
 class ReconnectPolicy:
     """Retries for `LOST_S` while a watch's node is down, unless the node never responded."""
 
-    def __init__(self) -> None:
+    def __init__(self, gap: str = "") -> None:
+        self._gap = gap
         self._seen = False
         self._until: float | None = None
 
     def heard(self) -> None:
         """The node answered."""
         if self._until is not None:
-            say("mpreg: the node is reachable again")
+            say("mpreg: the node is reachable again" + (f"; {self._gap}" if self._gap else ""))
         self._seen, self._until = True, None
 
     def lost(self, error: Unreachable) -> None:
@@ -131,10 +132,15 @@ class ReconnectPolicy:
         time.sleep(RETRY_S)
 
 
-def follow(path: str, line: Callable[[Answer], str], asked: Asked, *, last_id: str = "", **query: object) -> None:
-    """Print the events of a stream as they come, through a restart of the node; until interrupted."""
+def follow(
+    path: str, line: Callable[[Answer], str], asked: Asked, *, last_id: str = "", gap: str = "", **query: object
+) -> None:
+    """Print the events of a stream as they come, through a restart of the node; until interrupted.
+
+    `gap` says what a reconnection loses.
+    """
     with reaching(asked.api, asked.token) as node:
-        patience = ReconnectPolicy()
+        patience = ReconnectPolicy(gap)
         while True:
             try:
                 with closing(node.stream(path, query, on_open=patience.heard, last_id=last_id)) as frames:

@@ -32,7 +32,8 @@ def command(
 
     Example: mpreg subscribe 'orders.#'
     """
-    follow("/api/messages/stream", line, Asked(api, token, output), pattern=pattern, queue=queue)
+    gap = "the messages that were unread or published meanwhile are missing"
+    follow("/api/messages/stream", line, Asked(api, token, output), gap=gap, pattern=pattern, queue=queue)
 
 
 def line(message: Answer) -> str:

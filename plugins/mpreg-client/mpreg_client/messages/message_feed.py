@@ -26,20 +26,24 @@ class Receipt:
 
 
 class MessageFeed(Feed[Message]):
-    """The node bounds the unread messages that have a receipt, so they do not count against the feed's own bound."""
+    """The node bounds the unread messages that have a receipt, so they do not count against the feed's own bound.
 
-    def __init__(self, pattern: str, drops: Drops) -> None:
+    The feed of a queue group's member never acknowledges an unread message: the node gives that to another member.
+    """
+
+    def __init__(self, pattern: str, drops: Drops, *, is_in_group: bool = False) -> None:
         super().__init__(f"messages on {pattern}", drops)
         self._event_loop = current_event_loop()
         self._receipts: dict[str, Receipt] = {}  # by the id of an unread message
-        self._read_s = 0.0
+        self._read_s = 0.0  # when it last read a message, or had none that must arrive
+        self._is_in_group = is_in_group
         self.error: OverloadedError | None = None
 
     def put(self, value: Message, receipt: Receipt | None = None) -> None:
         """Append a message. Without room, drop the oldest one, or this one if the oldest must arrive."""
+        if (receipt is not None or self._is_in_group) and not self._is_awaited:
+            self._read_s = time.monotonic()
         if receipt is not None:
-            if not self._receipts:
-                self._read_s = time.monotonic()
             self._receipts[value.id] = receipt
         elif len(self._queue) - len(self._receipts) >= EVENT_QUEUE_MAX:
             self._count_drop()
@@ -50,19 +54,25 @@ class MessageFeed(Feed[Message]):
         if self._waiting:
             self._wake()
 
+    @property
+    def _is_awaited(self) -> bool:
+        return bool(self._queue if self._is_in_group else self._receipts)
+
     def receipt_of(self, message_id: str) -> Receipt | None:
         """Return the receipt of a message that is unread here."""
         return self._receipts.get(message_id)
 
     def end_if_stalled(self, topic: str) -> None:
         """Take no more messages, if this is a feed that has held its node up. Its reader gets the error last."""
-        if self._receipts and time.monotonic() - self._read_s >= UNREAD_S_MAX / 2:
+        if self._is_awaited and time.monotonic() - self._read_s >= UNREAD_S_MAX / 2:
             message = (
                 f"this subscriber has read nothing for {UNREAD_S_MAX} s with a full backlog, so it gets no later "
                 "messages; subscribe again and read faster, or bind a queue to the topic"
             )
             self.error = OverloadedError(message, where=topic)
             self._sign_all()
+            if self._is_in_group:
+                self._queue.clear()
 
     def end(self) -> None:
         super().end()
@@ -70,14 +80,14 @@ class MessageFeed(Feed[Message]):
 
     def _sign_all(self) -> None:
         receipts, self._receipts = self._receipts, {}
-        for receipt in receipts.values():
+        for receipt in () if self._is_in_group else receipts.values():
             receipt.sign()
 
     async def __anext__(self) -> Message:
         if self.error is not None and not self._queue:
             raise self.error
         message = await super().__anext__()
-        if self._receipts:
+        if self._receipts or self._is_in_group:
             self._read_s = time.monotonic()
             if (receipt := self._receipts.pop(message.id, None)) is not None:
                 call_in(self._event_loop, Receipt.sign, receipt)

@@ -73,7 +73,7 @@ class Subscriptions:
 
     def add(self, pattern: str, queue: str = "") -> MessageFeed:
         """Add a subscription, and return its feed."""
-        feed = MessageFeed(pattern, self.drops)
+        feed = MessageFeed(pattern, self.drops, is_in_group=bool(queue))
         feed.outlasts_jobs = not queue
         self.loops.add(feed)
         queues = self._feeds.get(pattern) or self._feeds.put(pattern, {})

@@ -50,9 +50,13 @@ class TopicTrie[ValueT]:
         values = self._values
         exact = values.get(topic)
         found = [] if exact is None or _has_wildcard(topic) else [exact]
-        if not self._root:
-            return found
-        nodes = [self._root]
+        if self._root:
+            found += map(values.__getitem__, self.wildcards(topic))
+        return found
+
+    def wildcards(self, topic: str) -> list[str]:
+        """The patterns with a wildcard that match a topic, each once."""
+        nodes, found = [self._root], []
         for word in (*topic.split("."), None):
             keys = (None, "#") if word is None else ("*", "#") if word in ("*", "#") else (word, "*", "#")
             children = [node[key] for node in nodes for key in keys if key in node]
@@ -61,7 +65,7 @@ class TopicTrie[ValueT]:
                 if not isinstance(child, str):
                     nodes.append(child)
                 elif matches(child, topic):
-                    found.append(values[child])
+                    found.append(child)
             if not nodes:
                 break
         return found

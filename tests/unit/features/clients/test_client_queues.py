@@ -16,12 +16,11 @@ from mpreg_client.wire.frames import (
     Took,
 )
 from mpreg_core.api.identity import Identity
-from mpreg_core.units import NS_PER_S
+from mpreg_core.limits import UNREAD_S_MAX
 from mpreg_node.features.messages import spool as kept
 from mpreg_node.features.messages.records import Deliver, MessageRecord, message_item
-from mpreg_node.features.messages.store_and_forward import CLIENT, CLIENT_NS
 
-LONG_S = CLIENT_NS / NS_PER_S
+LONG_S = UNREAD_S_MAX
 
 
 @pytest.fixture
@@ -97,7 +96,7 @@ def test_a_job_goes_to_the_next_client_as_soon_as_the_first_one_goes_away(shop):
     first, second, job = publish(shop)
     shop.sent(shop.core.on_closed(shop.fed.world.now_ns, first))
     assert jobs(shop.passes(0.1)) == [(second, job)]
-    assert [entry.waiting for entry in shop.core.messages.custody.kept if entry.kept.group] == [{(CLIENT, str(second))}]
+    assert shop.core.messages.custody.backlogs.is_awaited((job, "w"), str(second))
 
 
 @pytest.mark.slow
@@ -110,23 +109,14 @@ def test_a_job_goes_to_the_next_client_if_the_first_one_leaves_the_group_and_not
 
 
 @pytest.mark.slow
-def test_when_a_client_goes_away_its_hub_looks_through_its_messages_once_and_not_for_each_group(shop, monkeypatch):
-    shop.hears(ME, *(Subscribe(number, "bills.*", queue=f"x{number}") for number in range(5)))
-    looks = []
-    monkeypatch.setattr(shop.core.messages.custody, "on_gone", lambda *client: looks.append(client))
-    shop.sent(shop.core.on_closed(shop.fed.world.now_ns, ME))
-    assert looks == [(str(ME),)]
-
-
-@pytest.mark.slow
-def test_a_job_that_comes_again_by_another_way_leaves_nothing_behind_at_the_client_that_had_it(shop):
+def test_a_job_that_comes_again_by_another_way_stays_with_the_client_that_has_it(shop):
     """The word that this hub took it on was lost, and another node sends it to the same group."""
-    first, second, job = publish(shop)
+    first, _, job = publish(shop)
     item = message_item(MessageRecord(job, "jobs.1", b"1", "l-us-1", at_least_once=True), 5)
     shop.core.step(shop.fed.world.now_ns)
     shop.core.messages.on_deliver("r-us", Deliver("regional:us", item.key, item.payload, 5, group="w"))
-    assert jobs(shop.sent(shop.core.finish())) == [(second, job)]
-    shop.hears(second, Took(job, "w"))
+    assert jobs(shop.sent(shop.core.finish())) == []
+    shop.hears(first, Took(job, "w"))
     shop.sent(shop.core.on_closed(shop.fed.world.now_ns, first))
     assert jobs(shop.passes(3)) == []
     assert len(shop.core.messages.custody) == 0

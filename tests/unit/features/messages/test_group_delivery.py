@@ -252,7 +252,7 @@ def test_a_full_node_acknowledges_nothing(giver, monkeypatch):
         assert bool(giver.gets(id, payload)) == is_taken, id
     looked, look = [], giver.custody._is
     monkeypatch.setattr(giver.custody, "_is", lambda *place: looked.append(place) or look(*place))
-    why = "its receivers have yet to take the messages before it: 2 are unacknowledged"
+    why = "subscribers have yet to read the earlier messages of the "
     for _ in range(3):
         assert giver.publishes() == []
         assert [(each.code, why in each.message) for each in giver.told] == [("overloaded", True)]

@@ -19,7 +19,7 @@ class Journal:
     def __init__(self, durable=True, records=()):
         self.actions = []
         self.journal = node_journals.Journal(CUSTODY_JOURNAL, records, self.actions.append)
-        self.kept = Spool()
+        self.kept = Spool(lambda topic: "")
         state = SimpleNamespace(settings=SimpleNamespace(durable=durable), journal=lambda _: self.journal)
         self.journaled = JournaledStore(state, self.kept, CUSTODY_JOURNAL, "")
         self.journaled.restore(self.kept.restore)

@@ -246,10 +246,15 @@ def test_a_full_node_takes_no_more_and_those_before_it_wait(fed, monkeypatch):
     refused = 0
     for number in range(20):
         refused += is_refused(fed, "c-us-1-1", f"orders.{number}")
-    assert (kept(fed)["r-us"], kept(fed)["l-us-1"], kept(fed)["c-us-1-1"], refused) == (3, 3, 3, 11)
+    assert (kept(fed)["r-us"], kept(fed)["l-us-1"], kept(fed)["c-us-1-1"], refused) == (
+        2,
+        2,
+        3,
+        13,
+    )  # hubs know the pattern
     fed.world.network.heal()
     until(fed, lambda: nothing_kept(fed), 3 * LONG_S)
-    assert sorted(came(fed, "c-eu-1-1")) == sorted(f"orders.{number}" for number in range(9))
+    assert sorted(came(fed, "c-eu-1-1")) == sorted(f"orders.{number}" for number in range(7))
 
 
 def test_messages_for_the_dead_make_room_for_those_for_the_living(fed, monkeypatch):

@@ -17,8 +17,6 @@ from mpreg_node.features.clients.access import is_granted
 from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.messages.fanout import TOPICS_REMEMBERED_MAX
 from mpreg_node.features.messages.messages import Messages
-from mpreg_node.features.messages.records import TookCustody
-from mpreg_node.features.messages.store_and_forward import CLIENT
 from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Timer
@@ -41,27 +39,24 @@ class ClientMessages(Timer):
 
     def retire(self, session: ClientSession) -> None:
         """Send a client no more messages."""
-        is_in_groups = any(queue for _, queue in session.wants)
-        for token, _ in session.subscribed.values():
+        for token in (token for (_, queue), (token, _) in session.subscribed.items() if not queue):
             self._messages.custody.keep_for_return(token)
         for pattern, queue in list(session.wants):
             self._unsubscribe(session, pattern, queue)
         self._receivers.cache_clear()
-        if is_in_groups:
-            self._messages.custody.on_gone(str(session.source))
 
     def on_took(self, session: ClientSession, took: Took) -> None:
         """Handle a client's acknowledgement of a message."""
-        if took.queue:
-            self._messages.custody.on_taken(str(session.source), TookCustody(CLIENT, took.id, took.queue))
-        else:
-            self._messages.custody.backlogs.acknowledge((took.id, ""), str(session.source))
+        self._messages.custody.backlogs.acknowledge((took.id, took.queue), str(session.source))
 
     def on_stalled(self, event: SubscriberStalled) -> None:
         """Tell a client that its subscription ends."""
-        for source in self._sessions:
+        for source, session in self._sessions.items():
             if str(source) == event.client:
                 send_to_client(self._state, source, Stalled(event.topic))
+                for key, (token, _) in list(session.subscribed.items()):
+                    if token not in self._messages.fanout.local:  # it was in a group
+                        self._unsubscribe(session, *key)
 
     def on_unsent(self, to: Endpoint, delivery: Delivery) -> None:
         """Send an at-least-once message again later, because the client's connection had no room for it."""
@@ -118,8 +113,6 @@ class ClientMessages(Timer):
         if not subscribe.until_further_notice:
             if key in session.wants:
                 self._unsubscribe(session, *key)
-                if subscribe.queue:
-                    self._messages.custody.on_gone(str(session.source), subscribe.queue)
         elif key not in session.wants:
             if len(session.wants) >= CLIENT_SUBSCRIPTIONS_MAX:
                 advice = "unsubscribe from some, use wildcards, or connect another client"
@@ -146,8 +139,6 @@ class ClientMessages(Timer):
             except MpregError:
                 self._set_parts(session, pattern, queue, ())
                 self._set_or_tell(session, pattern, queue, parts)
-            if queue and not parts:
-                self._messages.custody.on_gone(str(session.source), queue)
         self._receivers.cache_clear()
 
     def _set_or_tell(self, session: ClientSession, pattern: str, queue: str, parts: tuple[str, ...]) -> None:

@@ -2,39 +2,61 @@
 
 The spool keeps such a message. So a slow subscriber fills its topic's share of the spool, which slows the publishers
 down. One that reads nothing for `UNREAD_S_MAX` with a full share is ended, so that the topic goes on without it.
+
+A member of a queue group also returns messages to its group: all if it leaves or reads nothing for that long, and one
+that it has skipped for that long, because its frame was lost or its task has failed.
 """
 
 from collections.abc import Callable
+from itertools import takewhile
 
 from mpreg_core.contracts.events import SubscriberStalled
 from mpreg_core.limits import UNREAD_S_MAX
 from mpreg_core.units import NEVER_NS, NS_PER_S
+from mpreg_node.features.messages.fanout import Fanout
 from mpreg_node.features.messages.spool import Key, Spool
-from mpreg_node.features.messages.subscribers import Subscribers
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Timer
 
 CHECK_NS = 2 * NS_PER_S
 
+UNREAD_NS = UNREAD_S_MAX * NS_PER_S
+
 
 class Backlog:
-    """One subscriber's unread messages, oldest first, and when it last read one or had none."""
+    """One subscriber's unread messages, oldest first, each with the time of its delivery.
 
-    __slots__ = ("client", "keys", "read_ns")
+    It last read one, or had none, at `read_ns`. The newest one that it has read was delivered at `reached_ns`.
+    """
+
+    __slots__ = ("client", "keys", "reached_ns", "read_ns")
 
     def __init__(self, client: str, now_ns: int) -> None:
-        self.client, self.read_ns = client, now_ns
-        self.keys: dict[Key, None] = {}
+        self.client, self.read_ns, self.reached_ns = client, now_ns, -1
+        self.keys: dict[Key, int] = {}
 
 
 class Backlogs(Timer):
-    """The backlogs by token, and the tokens by message and client. `on_read` gets a message that all have read."""
+    """The backlogs by token, and the tokens by message and client.
 
-    def __init__(self, state: NodeState, spool: Spool, local: Subscribers, on_read: Callable[[Key], None]) -> None:
+    `on_read` gets a message that all have read. `on_returned` gets one that a group's member has not, with its token.
+    """
+
+    def __init__(
+        self,
+        state: NodeState,
+        spool: Spool,
+        fanout: Fanout,
+        on_read: Callable[[Key], None],
+        on_returned: Callable[[Key, int], None],
+    ) -> None:
         self._state = state
         self._spool = spool
-        self._local = local
+        self._fanout = fanout
+        self._local = fanout.local
+        self._latest_ns = 0  # no two deliveries have the same time
         self._on_read = on_read
+        self._on_returned = on_returned
         self._by_token: dict[int, Backlog] = {}
         self._readers: dict[Key, dict[str, list[int]]] = {}
 
@@ -47,7 +69,7 @@ class Backlogs(Timer):
             backlog = self._by_token[token] = Backlog(self._local[token].client, self._state.now_ns)
             self.due_ns = min(self.due_ns, self._state.now_ns + CHECK_NS)
         if key not in backlog.keys:
-            backlog.keys[key] = None
+            backlog.keys[key] = self._latest_ns = max(self._state.now_ns, self._latest_ns + 1)
             self._readers.setdefault(key, {}).setdefault(backlog.client, []).append(token)
 
     def is_awaited(self, key: Key, client: str) -> bool:
@@ -57,8 +79,17 @@ class Backlogs(Timer):
     def acknowledge(self, key: Key, client: str) -> None:
         """Note that all subscribers of a client have read a message. The empty client is this process."""
         for token in tuple(self._readers.get(key, {}).get(client, ())):
-            self._by_token[token].read_ns = self._state.now_ns
+            backlog = self._by_token[token]
+            backlog.read_ns, backlog.reached_ns = self._state.now_ns, max(backlog.reached_ns, backlog.keys[key])
             self._remove(key, token)
+            if key not in self._readers:
+                self._on_read(key)
+
+    def load(self, avoided: int, token: int) -> int:
+        """Return the length of a subscriber's backlog. The `avoided` one counts as having the longest."""
+        if token == avoided:
+            return len(self._spool) + 1
+        return len(self._by_token[token].keys) if token in self._by_token else 0
 
     def unread_by(self, token: int) -> list[Key]:
         """Return a subscriber's backlog."""
@@ -66,8 +97,17 @@ class Backlogs(Timer):
 
     def release(self, token: int) -> None:
         """Wait for a subscriber no longer."""
-        for key in self.unread_by(token):
+        self._give_up(token, self.unread_by(token))
+
+    def _give_up(self, token: int, keys: list[Key]) -> None:
+        for key in keys:
             self._remove(key, token)
+            if key in self._readers:
+                continue
+            if key[1]:
+                self._on_returned(key, token)
+            else:
+                self._on_read(key)
 
     def _remove(self, key: Key, token: int) -> None:
         backlog, readers = self._by_token[token], self._readers[key]
@@ -79,20 +119,28 @@ class Backlogs(Timer):
             del readers[backlog.client]
         if not readers:
             del self._readers[key]
-            self._on_read(key)
 
     def on_deadline(self) -> None:
         """End the subscribers that hold their publishers up. A pause of this process does not count."""
         state = self._state
-        stalled = [
-            (token, backlog.client, entry.kept.record)
-            for token, backlog in self._by_token.items()
-            if state.now_ns - max(backlog.read_ns, state.woke_ns) >= UNREAD_S_MAX * NS_PER_S
-            and (entry := self._spool.get(next(reversed(backlog.keys)))) is not None
-            and not self._spool.has_room(entry.kept.record, entry.publisher)
-        ]
-        for token, client, record in stalled:
-            self.release(token)
-            state.exceeded("UNREAD_S_MAX")
-            state.emit(None, SubscriberStalled(record.topic, client))
+        for token, backlog in list(self._by_token.items()):
+            if token in self._by_token and state.now_ns - state.woke_ns >= UNREAD_NS:
+                self._check(token, backlog)
         self.due_ns = state.now_ns + CHECK_NS if self._by_token else NEVER_NS
+
+    def _check(self, token: int, backlog: Backlog) -> None:
+        state, member = self._state, self._local[token]
+        is_idle, newest = state.now_ns - backlog.read_ns >= UNREAD_NS, self._spool.get(next(reversed(backlog.keys)))
+        is_full = newest is not None and not self._spool.has_room(newest.kept.record, newest.publisher)
+        if is_idle and is_full and member.acknowledges:
+            assert newest is not None
+            self.release(token)
+            if member.queue:  # it must get no further message. Its program learns of that only when it reads again
+                self._fanout.unsubscribe(token)
+            state.exceeded("UNREAD_S_MAX")
+            state.emit(None, SubscriberStalled(newest.kept.record.topic, backlog.client))
+        elif member.queue and is_idle:
+            self.release(token)
+        elif member.queue:
+            before_ns = min(backlog.reached_ns, state.now_ns - UNREAD_NS)
+            self._give_up(token, list(takewhile(lambda key: backlog.keys[key] < before_ns, backlog.keys)))

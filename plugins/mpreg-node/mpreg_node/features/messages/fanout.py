@@ -14,7 +14,7 @@ from mpreg_node.features.messages.bound_queues import BINDINGS, BoundQueues
 from mpreg_node.features.messages.propagation import Propagation
 from mpreg_node.features.messages.queries import ReceiverCache
 from mpreg_node.features.messages.records import MessageRecord, Receivers
-from mpreg_node.features.messages.subscribers import Subscribers
+from mpreg_node.features.messages.subscribers import Load, Subscribers
 from mpreg_node.features.shared.notices import Counts, is_expected, is_present
 from mpreg_node.features.shared.tables import Tables
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -44,6 +44,7 @@ class Fanout:
         self.bound = BoundQueues(state, self.local, self.propagation)
         self.wanting = lru_cache(TOPICS_REMEMBERED_MAX)(self._wanting)
         self._known = lru_cache(TOPICS_REMEMBERED_MAX)(self._count_known)
+        self.wildcards = lru_cache(TOPICS_REMEMBERED_MAX)(self._wildcards)
 
     def subscribe(self, pattern: str, queue: str = "", client: str = "", *, acknowledges: bool = False) -> int:
         """Add a local subscriber, perhaps to the queue group `queue`, and return its token. Raises `MpregError`."""
@@ -58,17 +59,25 @@ class Fanout:
         return token
 
     def unsubscribe(self, token: int) -> None:
-        self.propagation.on_local(*self.local.remove(token))
+        """Remove a subscriber, unless it was ended already because it had stalled."""
+        if token in self.local:
+            self.propagation.on_local(*self.local.remove(token))
 
     def _changed(self) -> None:
         self.wanting.cache_clear()
         self._known.cache_clear()
+        self.wildcards.cache_clear()
         self.answers.follow(self.propagation.gateway if self.propagation.is_gateway_alive else None)
 
     def is_gateway(self, node: NodeId) -> bool:
         """True if this node is a leaf whose default route goes to that hub."""
         gateway = self.propagation.gateway
         return gateway is not None and gateway.id == node
+
+    def _wildcards(self, topic: str) -> str:
+        """List the subscribed patterns with a wildcard that match a topic, here and behind any member."""
+        tables = (self.local, *(pool.routes for pool in self.propagation.pools.values()))
+        return ", ".join(sorted({pattern for table in tables for pattern in table.wildcards(topic)}))
 
     # plain subscribers
 
@@ -169,9 +178,9 @@ class Fanout:
         gateway = self.propagation.gateway
         return (stacks[0], gateway.id) if stacks and gateway is not None else None
 
-    def give(self, record: MessageRecord, group: str) -> int | None:
-        """Deliver a message to the next local member of a queue group, in turn. Return its token, if there is one."""
-        token = self.local.choose(group, record.topic)
+    def give(self, record: MessageRecord, group: str, load: Load) -> int | None:
+        """Deliver a message to a local member of a queue group. Return its token, if there is one."""
+        token = self.local.choose(group, record.topic, load)
         if token is None:
             return None
         event = Published(

@@ -47,7 +47,8 @@ class WaitingPublishers(Timer):
     def _obstacle(self, held: HeldMessage) -> str:
         record, has_room = held.record, self._custody.has_room
         if record.at_least_once and not has_room(record, held.publisher):
-            return f"its receivers have yet to take the messages before it: {len(self._custody)} are unacknowledged"
+            kind, name, _ = self._custody.kept.full_account(record, held.publisher) or ("topic", record.topic, 0)
+            return f"subscribers have yet to read the earlier messages of the {kind} {name!r:.200}"
         if not all(has_room(record, queue=group) for group in self._fanout.bound.matching(record.topic)):
             return "too many messages wait for a queue that is bound to it"
         return ""

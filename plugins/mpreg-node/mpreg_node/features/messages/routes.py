@@ -16,6 +16,7 @@ class Routes:
     def __init__(self) -> None:
         self._trie: TopicTrie[Entry] = TopicTrie()
         self.filters: dict[NodeId, Filter] = {}
+        self.wildcards = self._trie.wildcards
 
     def apply(self, node: NodeId, keys: Iterable[str], rows: Mapping[str, bytes]) -> None:
         """Some keys of a member's table have changed. `rows` is the table as it is now."""

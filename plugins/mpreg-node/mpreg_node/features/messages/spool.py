@@ -1,6 +1,6 @@
 """Spool of the at-least-once messages that a node holds, and its journal records."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from msgspec import Struct, field, msgpack
 
@@ -50,19 +50,8 @@ class Share(Struct, frozen=True, gc=False):
 
 NOTHING = Share()
 
-type Account = tuple[str, int]
-"""A name, and the multiple of the free capacity that its messages may use."""
-
-
-def accounts_of(record: MessageRecord, publisher: str, queue: str = "") -> tuple[Account, ...]:
-    """Return the accounts of a message, or of its entry for a bound `queue`.
-
-    A topic may use half of the spool. All topics with one first word may use four fifths, and so may one client.
-    """
-    if queue:
-        return ((queue, 1),)
-    of_topic = (record.topic, 1), (record.topic.partition(".")[0], 4)
-    return (*of_topic, (f" {publisher}", 4)) if publisher else of_topic
+type Account = tuple[str, str, int]
+"""A kind, a name, and the multiple of the free capacity that its messages may use."""
 
 
 _changes = msgpack.Decoder(list[SpooledMessage | Released])
@@ -76,8 +65,10 @@ class SpoolEntry(Struct):
     """The entry is kept at least until then, for subscribers that are not known yet."""
     tries: int = 0
     """Transmissions that count towards the back-off."""
-    client_ns: int = 0
-    """Acknowledgement deadline of the client that has the message."""
+    returned_by: int = 0
+    """The token of the group's member that had the message last, and did not read it."""
+    is_read: bool = False
+    """True if a member of its group has read it here."""
     waiting: set[tuple[PoolId, NodeId]] = field(default_factory=set)
     """Next hops that have not acknowledged."""
     taken: set[tuple[PoolId, NodeId]] = field(default_factory=set)
@@ -98,10 +89,12 @@ class Spool:
     """Spooled messages, oldest first. `unsaved` are those that changed since the last journal record.
 
     Each account is limited by the capacity that is left free, as in `features/requests/lifecycle/admission.py`.
-    Otherwise a slow subscriber or a full queue would block all other topics.
+    Otherwise a slow subscriber or a full queue would block all other topics. `wildcards` lists the subscribed patterns
+    that match a topic.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, wildcards: Callable[[str], str]) -> None:
+        self._wildcards = wildcards
         self.unsaved: dict[Key, None] = {}
         self._entries: dict[Key, SpoolEntry] = {}
         self._in_journal: set[Key] = set()
@@ -115,14 +108,31 @@ class Spool:
     def __iter__(self) -> Iterator[SpoolEntry]:
         return iter(list(self._entries.values()))
 
-    def has_room(self, record: MessageRecord, publisher: str = "", queue: str = "") -> bool:
-        """True if a message fits, also into its accounts. `queue` is the group of a bound queue."""
+    def accounts_of(self, record: MessageRecord, publisher: str, queue: str = "") -> tuple[Account, ...]:
+        """Return the accounts of a message, or of its entry for a bound `queue`.
+
+        A topic may use half of the spool, the topics that match the same wildcards two thirds, those with one first
+        word four fifths, and one publisher nine tenths. So each account leaves room in the next one.
+        """
+        if queue:
+            return (("queue", queue, 1),)
+        accounts: tuple[Account, ...] = ("topic", record.topic, 1), ("first word", record.topic.partition(".")[0], 4)
+        if wildcards := self._wildcards(record.topic):
+            accounts += (("patterns", wildcards, 2),)
+        return (*accounts, ("publisher", publisher, 9)) if publisher else accounts
+
+    def full_account(self, record: MessageRecord, publisher: str = "", queue: str = "") -> Account | None:
+        """Return the first account that has no room for a message. `queue` is the group of a bound queue."""
         free_messages, free_bytes = CUSTODY_MESSAGES_MAX - len(self), CUSTODY_BYTES_MAX - self._bytes - record.size
-        for account in accounts_of(record, publisher, queue):
+        for account in self.accounts_of(record, publisher, queue):
             share = self._shares.get(account, NOTHING)
-            if share.messages >= account[1] * free_messages or share.bytes > account[1] * free_bytes:
-                return False
-        return True
+            if share.messages >= account[2] * free_messages or share.bytes > account[2] * free_bytes:
+                return account
+        return None
+
+    def has_room(self, record: MessageRecord, publisher: str = "", queue: str = "") -> bool:
+        """True if a message fits into all its accounts."""
+        return self.full_account(record, publisher, queue) is None
 
     def is_nearly_full(self) -> bool:
         """True if less than a sixteenth of the capacity is free."""

@@ -29,7 +29,7 @@ from mpreg_node.features.messages.backlogs import Backlogs
 from mpreg_node.features.messages.bound_queues import BINDINGS
 from mpreg_node.features.messages.fanout import Fanout
 from mpreg_node.features.messages.records import Deliver, MessageRecord, TookCustody, message_item
-from mpreg_node.features.messages.spool import Account, Key, Spool, SpooledMessage, SpoolEntry, accounts_of
+from mpreg_node.features.messages.spool import Account, Key, Spool, SpooledMessage, SpoolEntry
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL, JournaledStore
 from mpreg_node.features.shared.notices import Counts, is_expected, is_present
@@ -55,12 +55,6 @@ LINGER_NS = 2 * NS_PER_S
 BACK_TRIES = 2
 """After this many tries, a queue group is also searched in the message's source pool."""
 
-CLIENT = "client"
-"""Stands for the pool in `SpoolEntry.waiting` if a client must acknowledge."""
-
-CLIENT_NS = 60 * NS_PER_S
-"""Acknowledgement time-out of a client. Then the message is redelivered within its queue group."""
-
 ASKED_MAX = 16_384
 
 PURGE_NS = 100 * NS_PER_MS
@@ -79,8 +73,8 @@ class StoreAndForward:
         self._pacer = pacer
         self._state = state
         self._fanout = fanout
-        self.kept = Spool()
-        self.backlogs = Backlogs(state, self.kept, fanout.local, self._on_read)
+        self.kept = Spool(fanout.wildcards)
+        self.backlogs = Backlogs(state, self.kept, fanout, self._on_read, self._on_returned)
         self.on_progress: Callable[[str], None] = lambda message_id: None
         self.journaled = JournaledStore(state, self.kept, CUSTODY_JOURNAL, "its messages are then lost")
         self._recent: BoundedCache[str, MessageRecord] = BoundedCache(RECENT_MESSAGES_MAX, RECENT_BYTES_MAX)
@@ -129,9 +123,9 @@ class StoreAndForward:
         return bool(entry.kept.group) and entry.kept.group in self._fanout.bound.matching(entry.kept.record.topic)
 
     def _is(self, counts: Counts, pool: PoolId, node: NodeId) -> bool:
-        """Apply `counts` to a next hop. A client always counts, a member of a pool that this node left never."""
+        """Apply `counts` to a next hop. A member of a pool that this node has left never counts."""
         stack = self._state.stacks.get(pool)
-        return pool == CLIENT or (stack is not None and counts(stack, node))
+        return stack is not None and counts(stack, node)
 
     def missed(self, pattern: str) -> list[MessageRecord]:
         """Return the recent messages that a subscriber may have missed while it moved here from another hub.
@@ -204,7 +198,7 @@ class StoreAndForward:
         entry.since_ns = self._state.now_ns
         if not entry.kept.group and not entry.kept.came:
             entry.open_ns = self._state.now_ns + LINGER_NS
-        entry.accounts = _accounts(entry)
+        entry.accounts = self._accounts(entry)
         self.kept.put(entry)
         if not entry.kept.group:
             for token in self._fanout.local.acknowledging(entry.kept.record.topic):
@@ -213,8 +207,13 @@ class StoreAndForward:
 
     def _on_read(self, key: Key) -> None:
         if (entry := self.kept.get(key)) is not None:
-            entry.taken.add((CLIENT, ""))
+            entry.is_read = True
             self._end_if_done(entry)
+
+    def _on_returned(self, key: Key, token: int) -> None:
+        if (entry := self.kept.get(key)) is not None:
+            entry.returned_by = token
+            self.due.set(key, self._state.now_ns)
 
     def keep_for_return(self, token: int) -> None:
         """Remember the unread messages of a subscriber whose connection has ended: it may not have got them all."""
@@ -225,10 +224,7 @@ class StoreAndForward:
         """True if no other node has yet to take a message of this node."""
         groups = ("", *self._fanout.groups(record.topic))
         entries = filter(None, (self.kept.get((record.id, group)) for group in groups))
-        return not any(
-            any(pool != CLIENT for pool, _ in entry.waiting) or (self._is_bound(entry) and not entry.taken)
-            for entry in entries
-        )
+        return not any(entry.waiting or (self._is_bound(entry) and not entry.taken) for entry in entries)
 
     def acknowledge(self, source: NodeId, took: TookCustody) -> None:
         """Acknowledge a message to its sender, once it is durable here."""
@@ -246,14 +242,6 @@ class StoreAndForward:
             entry.is_unconfirmed = False
             self._end_if_done(entry)
             self.on_progress(took.id)
-
-    def on_gone(self, client: str, group: str = "") -> None:
-        """Redeliver the unacknowledged messages of a client that disconnected or left a queue group."""
-        for entry in self.kept:
-            if (CLIENT, client) in entry.waiting and group in ("", entry.kept.group):
-                entry.waiting.clear()
-                entry.client_ns = 0
-                self.due.set(entry.kept.key, self._state.now_ns)
 
     # draining
 
@@ -356,18 +344,15 @@ class StoreAndForward:
     def _choose_group_member(self, entry: SpoolEntry, but: NodeId) -> None:
         """Choose a local member of the entry's queue group, or else a next hop, anew at each try."""
         kept = entry.kept
-        if self._state.now_ns < entry.client_ns:
-            return
         is_for_queue = kept.group.startswith(BINDINGS)
         if is_for_queue and self._fanout.bound.enqueue(kept.record, kept.group, partial(self._on_stored, kept.key)):
             entry.waiting.clear()
             return
-        if not is_for_queue and (token := self._fanout.give(kept.record, kept.group)) is not None:
+        load = partial(self.backlogs.load, entry.returned_by)
+        if not is_for_queue and (token := self._fanout.give(kept.record, kept.group, load)) is not None:
             member = self._fanout.local[token]
             entry.waiting.clear()
-            if member.client:
-                entry.waiting, entry.client_ns = {(CLIENT, member.client)}, self._state.now_ns + CLIENT_NS
-            elif member.acknowledges:
+            if member.client or member.acknowledges:
                 self.backlogs.add(kept.key, token)
             else:
                 self._forget(entry)
@@ -403,7 +388,8 @@ class StoreAndForward:
         return self._pacer.is_underway(node, "gossip", (pool, entry.kept.key))
 
     def _end_if_done(self, entry: SpoolEntry) -> None:
-        is_done = bool(entry.taken) if entry.kept.group else not entry.waiting and not self._expects_subscribers(entry)
+        is_taken = entry.is_read or bool(entry.taken)
+        is_done = is_taken if entry.kept.group else not entry.waiting and not self._expects_subscribers(entry)
         if is_done and entry.kept.key not in self.backlogs:
             if entry.is_unconfirmed:
                 self._count_lost("UNCLAIMED_S_MAX")
@@ -448,12 +434,11 @@ class StoreAndForward:
         for entry in self.kept:
             entry.kept, entry.open_ns = structs.replace(entry.kept, came=""), now_ns + JOIN_GRACE_NS
             entry.since_ns = now_ns
-            self.kept.charge(entry, _accounts(entry))
+            self.kept.charge(entry, self._accounts(entry))
             self.due.set(entry.kept.key, now_ns)
             if not entry.kept.group:
                 self._remember(entry.kept.record, JOIN_GRACE_NS)
 
-
-def _accounts(entry: SpoolEntry) -> tuple[Account, ...]:
-    group = entry.kept.group
-    return accounts_of(entry.kept.record, entry.publisher, group if group.startswith(BINDINGS) else "")
+    def _accounts(self, entry: SpoolEntry) -> tuple[Account, ...]:
+        group = entry.kept.group
+        return self.kept.accounts_of(entry.kept.record, entry.publisher, group if group.startswith(BINDINGS) else "")

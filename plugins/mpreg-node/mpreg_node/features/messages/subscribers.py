@@ -1,6 +1,7 @@
 """The subscribers of this node: plain ones, and members of queue groups."""
 
 from collections import OrderedDict
+from collections.abc import Callable
 from itertools import count
 from typing import NamedTuple
 
@@ -13,6 +14,9 @@ from mpreg_node.features.messages.records import TOPIC_CHARACTERS_MAX
 
 type Turns = OrderedDict[int, int]
 """The subscribers of one interest: token -> the number of its last turn, the lowest first."""
+
+type Load = Callable[[int], int]
+"""Returns the load of a token."""
 
 
 class Subscriber(NamedTuple):
@@ -35,6 +39,7 @@ class Subscribers:
         self._by_pattern: TopicTrie[dict[str, Turns]] = TopicTrie()
         self._tokens = count(1)
         self._turns = count()
+        self.wildcards = self._by_pattern.wildcards
 
     def __len__(self) -> int:
         return len(self._by_token)
@@ -73,6 +78,9 @@ class Subscribers:
         """The interests of all local subscribers."""
         return [(pattern, queue) for pattern, queues in self._by_pattern.items() for queue in queues]
 
+    def __contains__(self, token: int) -> bool:
+        return token in self._by_token
+
     def __getitem__(self, token: int) -> Subscriber:
         return self._by_token[token]
 
@@ -89,12 +97,15 @@ class Subscribers:
         """The queue groups with a member here that wants a topic."""
         return {queue for queues in self._by_pattern.match(topic) for queue in queues if queue}
 
-    def choose(self, queue: str, topic: str) -> int | None:
-        """Return the next member of a queue group that matches the topic, in round-robin order."""
+    def choose(self, queue: str, topic: str, load: Load = lambda token: 0) -> int | None:
+        """Return the member of a queue group that matches the topic and has the least load. Equal ones take turns."""
         wanting = [queues[queue] for queues in self._by_pattern.match(topic) if queue in queues]
         if not wanting:
             return None
         turns = min(wanting, key=lambda each: next(iter(each.values())))
-        token, _ = turns.popitem(last=False)
+        if load(token := next(iter(turns))):
+            members = ((load(token), turn, token, each) for each in wanting for token, turn in each.items())
+            *_, token, turns = min(members)
+        del turns[token]
         turns[token] = next(self._turns)
         return token
