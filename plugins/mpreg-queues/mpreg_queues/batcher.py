@@ -50,7 +50,7 @@ class EnqueueBatcher:
         uses = uses_of(self._job_index, name, limits, self.bytes if waiting else 0)
         for use, more in zip(uses, (undecided + len(jobs), total_size(jobs), 1, 1), strict=False):
             if jobs and use.used + more > use.limit:
-                return OverloadedError(f"the queue {name} is full: it has {use}; see `mpreg queues`")
+                return OverloadedError(f"the queue {name} is full: it has {use}; {use.remedy}; see `mpreg queues`")
         return None
 
     def add(self, queue: str, jobs: list[Job], pending: PendingReply) -> None:

@@ -145,7 +145,7 @@ class Queues(Feature, Timer):
 
     def usage(self) -> Sequence[Usage]:
         """Return the use of each pool's queue storage, and of its longest queue."""
-        options, advice = self.options(), "start more workers: a full queue refuses new jobs"
+        options, advice = self.options(), "start more workers, or purge jobs: a full queue refuses new ones"
         found: list[Usage] = []
         for pool, broker in self.brokers.items():
             job_index, name = broker.job_index, f"the queue storage of {pool}"

@@ -34,6 +34,7 @@ class Use(NamedTuple):
     used: int
     limit: int
     unit: str
+    remedy: str = "start more workers"
 
     def __str__(self) -> str:
         return f"{self.used} of at most {self.limit} {self.unit}"
@@ -48,9 +49,10 @@ def uses_of(index: JobIndex, name: str, limits: Limits, unproposed_bytes: int = 
     dead = index.queue(name + DEAD_LETTER_SUFFIX)
     size, pages = queue.bytes + dead.bytes, queue.pages + dead.pages
     with_dead = ", with its dead letters" if dead.count else ""
+    shared = "a queue may use half of what the others have left, so work on them, or purge them"
     return [
         jobs,
-        Use(size + unproposed_bytes, max(0, limits.bytes - index.bytes + size) // 2, f"bytes{with_dead}"),
-        Use(dead.count, limits.jobs, "dead letters"),
-        Use(pages, (PLACES_MAX - index.pages + pages) // 2, f"pages{with_dead}"),
+        Use(size + unproposed_bytes, max(0, limits.bytes - index.bytes + size) // 2, f"bytes{with_dead}", shared),
+        Use(dead.count, limits.jobs, "dead letters", "requeue or purge them"),
+        Use(pages, (PLACES_MAX - index.pages + pages) // 2, f"pages{with_dead}", shared),
     ]

@@ -67,3 +67,28 @@ async def test_a_node_without_a_hub_above_reads_and_says_how_to_write(node):
             await alone.state.put("k", 1)
         await alone.state.put("k", 1, consistency="eventual")
         assert [entry.value for entry in await alone.state.scan()] == [1]
+
+
+@each_kind
+async def test_a_traffic_policy_cannot_become_linearizable(it):
+    for how in ({"if_absent": True}, {"consistency": "linearizable"}, {"policy": "consensus"}):
+        with pytest.raises(InvalidInputError, match="a traffic policy is eventual"):
+            await it.state.put("mpreg.policy/shop", {}, **how)
+
+
+@pytest.mark.anyio
+@pytest.mark.slow
+@pytest.mark.parametrize("first", ["get", "put", "scan", "publish"])
+async def test_the_first_call_of_a_new_node_waits_for_its_hub(node, first):
+    async with (top := node("top", "global", "us")) as hub:
+        await hub.state.put("k", 1)
+        await hub.queue("billing").bind("orders.#")
+        async with node("new", "regional", "eu", above=top) as new:
+            if first == "publish":
+                await new.publish("orders.paid", 7)
+                with anyio.fail_after(20):
+                    assert (await anext(hub.queue("billing").work())).payload == 7
+            elif first == "scan":
+                assert [it.value for it in await new.state.scan("k")] == [1]
+            else:
+                assert (await (new.state.get("k") if first == "get" else new.state.put("k", 1))).value == 1

@@ -138,7 +138,12 @@ class HubKeys(KeyValueBase):
         if_version: str | None = None,
         consistency: Consistency | None = None,
     ) -> int:
-        return await self._write(calls.DELETE, calls.DeleteCall(key, scope, if_version, consistency), int, ANSWER_S)
+        try:
+            return await self._write(calls.DELETE, calls.DeleteCall(key, scope, if_version, consistency), int, ANSWER_S)
+        except MpregError as error:
+            if consistency != "eventual" and if_version is None:
+                add_hint(error, WRITE)
+            raise
 
     async def list[T = Any](
         self,

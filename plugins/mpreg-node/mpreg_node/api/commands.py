@@ -35,7 +35,7 @@ from mpreg_node.runtime.driver import Answer, Driver
 
 DURABLE_TIMEOUT_S = 10.0
 SUSPECT_S = 0.05
-"""Interval at which a call checks whether its hub is still suspect."""
+"""Interval at which a call checks whether it can use its hub."""
 
 
 class Commands:
@@ -128,16 +128,20 @@ class Commands:
         reply = await self.request(service, to_json(call), target=node, **how)
         return msgspec.convert(reply.payload, kind)
 
+    async def wait_for_hub(self, within_s: float) -> float:
+        """Wait while this node's hub is suspect, or while it joins its first one. Return the time waited."""
+        uplink, waited_s = self._driver.core.uplink, 0.0
+        while (uplink.is_suspect() or uplink.is_arriving()) and waited_s < within_s:
+            await anyio.sleep(SUSPECT_S)
+            waited_s += SUSPECT_S
+        return waited_s
+
     async def ask_above(self, tier: PoolTier, service: str, call: Json, timeout_s: float) -> Any:
         """Call an internal service in the pool of a higher tier. Raises what the service raised.
 
-        The call waits while the hub is suspect, for half of its time at most: a write that is lost cannot be repeated.
+        The call first waits for this node's hub, for half of its time at most: a write that is lost cannot be repeated.
         """
-        waited_s = 0.0
-        while self._driver.core.uplink.is_suspect() and 2 * waited_s < timeout_s:
-            await anyio.sleep(SUSPECT_S)
-            waited_s += SUSPECT_S
-        timeout_s -= waited_s
+        timeout_s -= await self.wait_for_hub(timeout_s / 2)
         try:
             return (await self.request(service, call, timeout_s=timeout_s + 1.0, climb=tier)).payload
         except (ConflictError, InvalidInputError, NotFoundError, PayloadTooLargeError) as error:

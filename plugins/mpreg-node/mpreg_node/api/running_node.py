@@ -110,10 +110,12 @@ from mpreg_node.api.security.callers import ExpiringCallers
 from mpreg_node.api.security.digests import digests_of
 from mpreg_node.api.shutdown import remaining
 from mpreg_node.api.state.state import Keys
+from mpreg_node.api.state.watch_catchup import Span
 from mpreg_node.api.topology import registry_status, topology
 from mpreg_node.api.views import NodeViews, all_members, read_decree
 from mpreg_node.api.vitals import counters, health
 from mpreg_node.crdt.restore import RESTORED
+from mpreg_node.features.messages.bound_queues import BINDINGS
 from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.operations.feature import Operations
@@ -186,6 +188,7 @@ class RunningNode(Federation, NodeApi):
         events.on_change = self._on_listeners
         self._on_listeners()
         self.subscriptions = Subscriptions(self._loops)
+        self._has_asked_for_bindings, self._learning = self._state.parent_tier is None, anyio.Lock(fast_acquire=True)
         self._queues: dict[int, str] = {}  # the queue group of a subscriber, by its token
         self.keys = Keys(driver, self.commands, self.feature)
         self.recent = EventRing(f"{self.name}/{self._state.settings.started_ms:x}", self.registrations.services_of)
@@ -478,6 +481,9 @@ class RunningNode(Federation, NodeApi):
                     headers=block,
                 )
 
+            if not self._has_asked_for_bindings or self._learning.locked():
+                check_timeout(timeout)
+                await self._learn_bindings(timeout / 2)
             if at_least_once or self._driver.core.itself.messages.is_bound(topic):
                 check_timeout(timeout)
                 published = self._driver.perform(publish, is_local=self._state.settings.tier != "cluster")
@@ -491,6 +497,19 @@ class RunningNode(Federation, NodeApi):
             if operation is not None:
                 operation.result = message
             return message
+
+    async def _learn_bindings(self, within_s: float) -> None:
+        """Fetch the bindings before the first message: gossip would bring them a moment too late.
+
+        Messages that are published meanwhile wait in order.
+        """
+        async with self._learning:
+            if not self._has_asked_for_bindings:
+                with anyio.move_on_after(within_s):
+                    await self.commands.wait_for_hub(within_s)
+                    if self._core.uplink.attached():
+                        await self.keys.catch_ups.gather(Span("federation", "", BINDINGS, is_prefix=True))
+                self._has_asked_for_bindings = True
 
     @asynccontextmanager
     async def subscribe[T = Any](

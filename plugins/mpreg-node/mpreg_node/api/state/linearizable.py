@@ -173,6 +173,8 @@ class LinearizableAccess:
             await self._driver.perform(lambda core, answer: core.decisions.read(answer, span.scope, ns(LIST_S)))
             if not replication.restores.is_incomplete(span.full):
                 return
+        else:
+            await self._commands.wait_for_hub(LIST_S / 2)
         proof = await self._catch_ups.shared_round(span)
         if not (proof.has_restored if is_member else proof.has_decisions):
             message = f"this node cannot confirm that it has all keys of {span.full.pool}: too few of its hubs respond"

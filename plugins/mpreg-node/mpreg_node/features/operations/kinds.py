@@ -74,13 +74,13 @@ KINDS: dict[str, Kind] = {
         "{hubs}",
         "Each pool has its own keys, locks, queues and services. Both can grant the same lock.",
         "To join them, list the global hubs in each other's `federation.seeds`, and reload: `federation.peers` only "
-        "gives addresses. If both have written a key or granted a lock, the older pool's stays, and the other is "
-        "reported. If they run apart on purpose, add the other hub's id to `federation.separate_from`.",
+        "gives addresses. If both have written a key or granted a lock, the established pool's stays, and the other "
+        "is reported. If they run apart on purpose, add the other hub's id to `federation.separate_from`.",
     ),
     "lost_value": Kind(
         "{why}",
         "Its writer got a success, but the key has another value. A lock may have had two holders. Either a node "
-        "that was cut off took an eventual write for a linearizable key, or two separate pools have met.",
+        "took an eventual write before it knew that the key is linearizable, or two separate pools have met.",
         "`mpreg state list mpreg.lost/` shows the values that lost. Write one again if you need it. Then end this "
         "finding with `mpreg state delete mpreg.lost/KEY`, in the scope of the key.",
         about="setting",

@@ -16,6 +16,9 @@ MOVING_NS = 10 * NS_PER_S
 MOVED_NS = NS_PER_S
 """Time that a node needs to learn the state of a new pool."""
 
+ARRIVAL_MS = 3_000
+"""A node has joined a hub that runs by then. Afterwards, calls that need the hub fail at once."""
+
 
 class Uplink:
     """`lost_ns` is when this node lost its hub. It is None while the node has one, and before it had its first."""
@@ -52,6 +55,12 @@ class Uplink:
         """True while the failure detector suspects the hub."""
         parent = self._parent()
         return parent is not None and parent.status == "suspect"
+
+    def is_arriving(self) -> bool:
+        """True if this node has just started, and looks for its first hub."""
+        state = self._state
+        is_new = state.parent is None and state.wall_ms - state.settings.started_ms < ARRIVAL_MS
+        return is_new and not self.attached() and bool(state.home_address or state.settings.seeds)
 
     def is_settled(self) -> bool:
         """True if this node has had its hub for a while: it knows what the federation serves."""
