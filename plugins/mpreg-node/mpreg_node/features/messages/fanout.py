@@ -14,6 +14,7 @@ from mpreg_node.features.messages.bound_queues import BINDINGS, BoundQueues
 from mpreg_node.features.messages.propagation import Propagation
 from mpreg_node.features.messages.queries import ReceiverCache
 from mpreg_node.features.messages.records import MessageRecord, Receivers
+from mpreg_node.features.messages.routes import Routes
 from mpreg_node.features.messages.subscribers import Load, Subscribers
 from mpreg_node.features.shared.notices import Counts, is_expected, is_present
 from mpreg_node.features.shared.tables import Tables
@@ -76,7 +77,7 @@ class Fanout:
 
     def _wildcards(self, topic: str) -> str:
         """List the subscribed patterns with a wildcard that match a topic, here and behind any member."""
-        tables = (self.local, *(pool.routes for pool in self.propagation.pools.values()))
+        tables: list[Subscribers | Routes] = [self.local, *(pool.routes for pool in self.propagation.pools.values())]
         return ", ".join(sorted({pattern for table in tables for pattern in table.wildcards(topic)}))
 
     # plain subscribers
