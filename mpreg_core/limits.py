@@ -15,7 +15,7 @@ from mpreg_core.units import MIB, NS_PER_S
 WIRE_VERSION = 1  # of the envelope of frames
 """No bound: a node or a client with another version cannot connect."""
 PROTOCOL_VERSION = 11  # of the messages between nodes, and between them and their clients
-"""No bound."""
+"""No bound: it says what a peer understands."""
 PROTOCOL_VERSION_MIN = 10  # 0.5.0 has this one
 """No bound: a node or a client with a lower version cannot connect."""
 
