@@ -102,10 +102,20 @@ def test_a_slow_subscriber_of_a_wildcard_blocks_no_other_topic(federation, reade
             await client.publish(topic, 1, at_least_once=True, allow_no_receivers=True, timeout=1)
         return error.message
 
+    async def flood(client):
+        while True:
+            await fill(client, "orders.{}.created")
+
     reader.run(read)
     publisher = federation.client("shop", [federation.hubs[0]])
     federation.world.run(5)
     assert "of the patterns 'orders.*.created'" in federation.call(publisher, publish)
+
+    def findings():
+        return " ".join(it.what for it in federation.hubs[0].look(lambda node: node.findings()))
+
+    publisher.run(lambda host: flood(host.api))
+    assert federation.wait(lambda: "a subscriber of 'orders.*.created'" in findings(), 60)
 
 
 def member(got, pause_s=0, leaves=False):

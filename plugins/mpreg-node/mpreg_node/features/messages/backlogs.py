@@ -15,10 +15,14 @@ from mpreg_core.limits import UNREAD_S_MAX
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.features.messages.fanout import Fanout
 from mpreg_node.features.messages.spool import Key, Spool
+from mpreg_node.kernel.feature import Problem
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Timer
 
 CHECK_NS = 2 * NS_PER_S
+
+SLOW_NS = 15 * NS_PER_S
+"""A full backlog is reported if its oldest message is this old."""
 
 UNREAD_NS = UNREAD_S_MAX * NS_PER_S
 
@@ -128,17 +132,41 @@ class Backlogs(Timer):
                 self._check(token, backlog)
         self.due_ns = state.now_ns + CHECK_NS if self._by_token else NEVER_NS
 
+    def _blocked_topic(self, backlog: Backlog) -> str:
+        """Return the topic of a backlog's newest message, if that has no room for another. Else empty."""
+        newest = self._spool.get(next(reversed(backlog.keys)))
+        is_full = newest is not None and not self._spool.has_room(newest.kept.record, newest.publisher)
+        return newest.kept.record.topic if newest is not None and is_full else ""
+
+    def problems(self) -> list[Problem]:
+        """Report the subscriber with the longest backlog among those that hold their publishers up."""
+        slow = [
+            (len(backlog.keys), token)
+            for token, backlog in self._by_token.items()
+            if self._state.now_ns - next(iter(backlog.keys.values())) >= SLOW_NS and self._blocked_topic(backlog)
+        ]
+        if not slow:
+            return []
+        count, token = max(slow)
+        me, member = self._state.id, self._local[token]
+        who = f"the client at {member.client}" if member.client else "a program in the node, or an HTTP stream"
+        return [
+            Problem(
+                "slow_subscriber",
+                me,
+                f"a subscriber of {member.pattern!r:.120} at {me} has {count} unread messages: {who}",
+            )
+        ]
+
     def _check(self, token: int, backlog: Backlog) -> None:
         state, member = self._state, self._local[token]
-        is_idle, newest = state.now_ns - backlog.read_ns >= UNREAD_NS, self._spool.get(next(reversed(backlog.keys)))
-        is_full = newest is not None and not self._spool.has_room(newest.kept.record, newest.publisher)
-        if is_idle and is_full and member.acknowledges:
-            assert newest is not None
+        is_idle = state.now_ns - backlog.read_ns >= UNREAD_NS
+        if is_idle and member.acknowledges and (topic := self._blocked_topic(backlog)):
             self.release(token)
             if member.queue:  # it must get no further message. Its program learns of that only when it reads again
                 self._fanout.unsubscribe(token)
             state.exceeded("UNREAD_S_MAX")
-            state.emit(None, SubscriberStalled(newest.kept.record.topic, backlog.client))
+            state.emit(None, SubscriberStalled(topic, backlog.client))
         elif member.queue and is_idle:
             self.release(token)
         elif member.queue:

@@ -104,7 +104,7 @@ class Messages(Feature):
         self.custody.restore()
 
     def problems(self) -> Sequence[Problem]:
-        return list(self.fanout.bound.problems(self.custody.kept))
+        return [*self.fanout.bound.problems(self.custody.kept), *self.custody.backlogs.problems()]
 
     def unsubscribe(self, token: int) -> None:
         """Remove a subscriber, with its backlog."""

@@ -308,6 +308,11 @@ KINDS: dict[str, Kind] = {
         "If the queue is full, start its workers, or run `mpreg queues unbind NAME PATTERN --scope SCOPE` at a hub of "
         "its pool, which discards these messages. Else bring back the hubs of that pool.",
     ),
+    "slow_subscriber": Kind(
+        "{why}",
+        "No message is lost. Publishers of its topics wait for room, and fail at their timeout.",
+        "Make that program read faster, or stop it. To spread the work, use a queue group, or bind a queue.",
+    ),
     "queue_without_worker": Kind(
         "{why}",
         "These jobs wait. A full queue refuses new jobs.",
