@@ -123,6 +123,16 @@ async def test_hubs_without_an_id_are_told_apart_by_their_file_or_their_address(
         assert (await running.state.get("k")).value == 1
 
 
+async def test_a_hub_without_a_file_and_an_id_keeps_its_data_at_a_new_address(tmp_path, plugins, monkeypatch):
+    for name in ("pod-a", "pod-b"):
+        monkeypatch.setattr("socket.gethostname", lambda name=name: name)
+        network = {"listen_host": "127.0.0.1", **PORTS, "membership_port": free_port()}
+        data = {"node": {"hub_tier": "global"}, "network": network, "consensus": {"starts_alone": True}}
+        config, _ = read_config(data=data, env={"XDG_STATE_HOME": str(tmp_path)})
+        async with Node(config, plugins=plugins, services=False) as running:
+            assert running.name == "pod-a"
+
+
 def free_port():
     with socket.create_server(("127.0.0.1", 0)) as server:
         return server.getsockname()[1]

@@ -18,7 +18,7 @@ from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import PoolId, Tier
 from mpreg_core.names import pool_id, tier_name
 from mpreg_node.config.model import NodeConfig
-from mpreg_node.config.problems import Layer
+from mpreg_node.config.problems import NOWHERE, Layer
 from mpreg_node.kernel.bindings import NODE_JOURNAL
 from mpreg_node.storage.folders import folder_of, is_locked
 
@@ -29,8 +29,8 @@ class Owner(Struct, frozen=True):
     """A node's identity, without its id.
 
     - `listens`: its configured host and membership port. It is empty if the system chooses the port.
-    - `config_file`: the path of its configuration. It is empty if a flag or a variable names the id, because several
-      nodes may then run from one file.
+    - `config_file`: the path of its configuration. It is empty if a flag names the id, as for several nodes that run
+      from one file.
     - `has_id`: its configuration names the id.
     """
 
@@ -47,7 +47,7 @@ class Owner(Struct, frozen=True):
         node, network = config.node, config.network
         listens = f"{network.listen_host}:{network.membership_port}" if network.membership_port else ""
         origin = config.origins.get(("node", "id"))
-        file = config.file if origin is None or origin.layer == Layer.FILE else ""
+        file = config.file if origin is None or origin.layer != Layer.FLAG else ""
         return cls(config.federation.name, node.region, node.hub_tier, listens, file, origin is not None)
 
     def pools(self, node: str) -> set[PoolId]:
@@ -109,9 +109,11 @@ def _was_own(folder: Path, config: NodeConfig) -> bool:
     have_no_id, has_address = not (stored.has_id or own.has_id), stored.listens == own.listens != ""
     if ("node", "data_dir") in config.origins:
         return have_no_id or has_address
-    if stored.config_file == own.config_file and own.config_file:
-        return True
-    return have_no_id and (has_address or (stored.config_file, stored.listens) == (own.config_file, own.listens))
+    has_file = stored.config_file == own.config_file
+    if have_no_id:
+        return has_file or has_address
+    is_in_file = config.origins.get(("node", "id"), NOWHERE).layer == Layer.FILE
+    return has_file and bool(own.config_file) and (is_in_file or has_address)
 
 
 def check_owner(config: NodeConfig) -> None:
