@@ -337,11 +337,12 @@ class Published(Event, frozen=True):
 class SubscriberStalled(Event, frozen=True):
     """A subscriber of `topic` has read nothing for a minute with a full backlog, so its subscription ends.
 
-    `client` is the address of its client, or empty if it is in this process.
+    `client` is the address of its client, or empty if it is in this process. `queue` is its group, if it has one.
     """
 
     topic: str
     client: str
+    queue: str = ""
 
 
 class SpreadMeasured(Event, frozen=True):

@@ -154,3 +154,46 @@ def test_the_only_member_of_a_group_is_ended_and_its_successor_gets_its_messages
     assert [type(it) for it in stuck] == [OverloadedError]
     reader.run(member(got))
     assert federation.wait(lambda: set(range(ROOM // 4)) <= set(got), 200)  # the small feed drops some at first
+
+
+def publish(federation, count):
+    async def all_of(node):
+        for number in range(count):
+            await node.publish("orders", number, at_least_once=True)
+
+    federation.world.run(2)
+    federation.call(federation.hubs[0], all_of)
+
+
+def test_a_member_that_hangs_and_then_leaves_has_acknowledged_nothing(federation, reader):
+    got = []
+    reader.run(member([], 130, leaves=True))
+    publish(federation, 4)
+    federation.world.run(135)
+    reader.run(member(got))
+    assert federation.wait(lambda: sorted(got) == [0, 1, 2, 3], 30)
+
+
+def test_a_member_that_pauses_gets_each_message_once(federation, reader):
+    got = []
+    reader.run(member(got, 130))
+    publish(federation, 4)
+    federation.world.run(200)
+    assert got == [0, 1, 2, 3]
+
+
+def test_the_messages_of_a_stuck_member_go_to_one_at_another_hub(federation, reader):
+    got = []
+    reader.run(member([], 1000))
+    federation.hubs[2].run(member(got))
+    publish(federation, 4)
+    assert federation.wait(lambda: set(got) == {0, 1, 2, 3}, 90)
+
+
+@pytest.mark.parametrize("leaves", [False, True], ids=["stays", "leaves"])
+def test_two_members_in_one_process_take_over_from_each_other(federation, reader, leaves):
+    got = []
+    reader.run(member([], 10 if leaves else 1000, leaves))
+    reader.run(member(got))
+    publish(federation, 8)
+    assert federation.wait(lambda: set(got) == set(range(8)), 15 if leaves else 75)

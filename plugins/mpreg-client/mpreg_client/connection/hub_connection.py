@@ -264,7 +264,7 @@ class HubConnection:
                     self._to_acknowledge[message.message.id, message.queues[0]] = None
                 self._subscriptions.take(message.message, None, message.queues, plain=message.plain)
             elif isinstance(message, Stalled):
-                self._subscriptions.end_stalled(message.topic)
+                self._subscriptions.end_stalled(message.topic, message.queue)
             elif isinstance(message, CancelCall):
                 calls.cancel(message.call)
             elif isinstance(message, ShortcutOffer):

@@ -35,44 +35,58 @@ class MessageFeed(Feed[Message]):
         super().__init__(f"messages on {pattern}", drops)
         self._event_loop = current_event_loop()
         self._receipts: dict[str, Receipt] = {}  # by the id of an unread message
-        self._read_s = 0.0  # when it last read a message, or had none that must arrive
-        self._is_in_group = is_in_group
+        self._of_group: set[str] | None = set() if is_in_group else None  # the ids of all unread messages
+        self._read_s = 0.0  # when it last read a message with a receipt, or had none
         self.error: OverloadedError | None = None
 
     def put(self, value: Message, receipt: Receipt | None = None) -> None:
         """Append a message. Without room, drop the oldest one, or this one if the oldest must arrive."""
-        if (receipt is not None or self._is_in_group) and not self._is_awaited:
-            self._read_s = time.monotonic()
         if receipt is not None:
+            if not self._receipts:
+                self._read_s = time.monotonic()
             self._receipts[value.id] = receipt
         elif len(self._queue) - len(self._receipts) >= EVENT_QUEUE_MAX:
             self._count_drop()
             if self._queue[0].id in self._receipts:
                 return
-            self._queue.popleft()
+            dropped = self._queue.popleft()
+            if self._of_group:
+                self._of_group.discard(dropped.id)
+        if self._of_group is not None:
+            self._of_group.add(value.id)
         self._queue.append(value)
         if self._waiting:
             self._wake()
 
     @property
-    def _is_awaited(self) -> bool:
-        return bool(self._queue if self._is_in_group else self._receipts)
+    def unread(self) -> int:
+        return len(self._queue)
 
-    def receipt_of(self, message_id: str) -> Receipt | None:
-        """Return the receipt of a message that is unread here."""
-        return self._receipts.get(message_id)
+    def holds(self, message_id: str) -> bool:
+        """True if a message that may come again is unread here."""
+        return message_id in (self._of_group or self._receipts)
 
-    def end_if_stalled(self, topic: str) -> None:
-        """Take no more messages, if this is a feed that has held its node up. Its reader gets the error last."""
-        if self._is_awaited and time.monotonic() - self._read_s >= UNREAD_S_MAX / 2:
-            message = (
-                f"this subscriber has read nothing for {UNREAD_S_MAX} s with a full backlog, so it gets no later "
-                "messages; subscribe again and read faster, or bind a queue to the topic"
-            )
-            self.error = OverloadedError(message, where=topic)
-            self._sign_all()
-            if self._is_in_group:
-                self._queue.clear()
+    def hand_over(self, heir: MessageFeed) -> None:
+        """Give the unread messages to another member of the group."""
+        while self._queue:
+            if not heir.holds((message := self._queue.popleft()).id):
+                heir.put(message, self._receipts.get(message.id))
+
+    @property
+    def is_stalled(self) -> bool:
+        """True if this may be a feed that has held its node up."""
+        return bool(self._receipts) and time.monotonic() - self._read_s >= UNREAD_S_MAX / 2
+
+    def fail(self, topic: str) -> None:
+        """Take no more messages. The reader gets an error after the last one, or in a group at once."""
+        message = (
+            f"this subscriber has read nothing for {UNREAD_S_MAX} s with a full backlog, so it gets no later "
+            "messages; subscribe again and read faster, or bind a queue to the topic"
+        )
+        self.error = OverloadedError(message, where=topic)
+        self._sign_all()
+        if self._of_group is not None:
+            self._queue.clear()
 
     def end(self) -> None:
         super().end()
@@ -80,14 +94,16 @@ class MessageFeed(Feed[Message]):
 
     def _sign_all(self) -> None:
         receipts, self._receipts = self._receipts, {}
-        for receipt in () if self._is_in_group else receipts.values():
+        for receipt in receipts.values() if self._of_group is None else ():
             receipt.sign()
 
     async def __anext__(self) -> Message:
         if self.error is not None and not self._queue:
             raise self.error
         message = await super().__anext__()
-        if self._receipts or self._is_in_group:
+        if self._of_group:
+            self._of_group.discard(message.id)
+        if self._receipts:
             self._read_s = time.monotonic()
             if (receipt := self._receipts.pop(message.id, None)) is not None:
                 call_in(self._event_loop, Receipt.sign, receipt)

@@ -86,6 +86,8 @@ class Subscriptions:
         queues = self._feeds.get(pattern, {})
         feeds = queues[queue]
         feeds.remove(feed)
+        if queue and (heir := next((it for it in feeds if it.error is None), None)):
+            feed.hand_over(heir)
         feed.end()
         self._of_topic.clear()
         if not feeds:
@@ -102,17 +104,21 @@ class Subscriptions:
         *,
         plain: bool = True,
     ) -> None:
-        """Deliver a message to all plain feeds, and round-robin to one feed of each of its queue groups.
+        """Deliver a message to all plain feeds, and to the shortest feed of each of its queue groups.
 
         `acknowledge` gets its id when all of them have read it. During a failover, two hubs may send the same message.
         Plain feeds get it once, and the second copy is acknowledged at once.
         """
         feeds = self._wanting(delivery.topic, "") if plain and self._is_new(delivery.id) else []
         for queue in queues:
-            in_group = self._wanting(delivery.topic, queue)
-            if in_group:
-                feeds = [*feeds, in_group[0]]
-                in_group.append(in_group.pop(0))
+            if in_group := self._wanting(delivery.topic, queue):
+                chosen = min(in_group, key=lambda it: (it.holds(delivery.id), it.unread))
+                in_group.remove(chosen)
+                in_group.append(chosen)  # equal ones take turns
+                if not chosen.holds(delivery.id):
+                    feeds = [*feeds, chosen]
+        if queues and not feeds:
+            return  # the node keeps the message until a member has read it
         receipt = None if acknowledge is None else Receipt(acknowledge, delivery.id, 1)
         it, message = delivery, None
         for feed in feeds:
@@ -120,7 +126,7 @@ class Subscriptions:
                 message = received(it.topic, it.payload, it.origin, it.id, it.identity, it.headers)
             if message is None:
                 break
-            if receipt is not None and feed.receipt_of(it.id) is None:
+            if receipt is not None and not feed.holds(it.id):
                 receipt.readers += 1
                 feed.put(message, receipt)
             else:
@@ -128,10 +134,11 @@ class Subscriptions:
         if receipt is not None:
             receipt.sign()
 
-    def end_stalled(self, topic: str) -> None:
-        """End the feeds of a topic that have long read nothing."""
-        for feed in [feed for queues in self._feeds.match(topic) for feeds in queues.values() for feed in feeds]:
-            feed.end_if_stalled(topic)
+    def end_stalled(self, topic: str, queue: str) -> None:
+        """End the feeds of a topic that have long read nothing. The node has ended all that are in the group."""
+        for feed in self._wanting(topic, queue):
+            if queue or feed.is_stalled:
+                feed.fail(topic)
         self._of_topic.clear()
 
     def _is_new(self, id: str) -> bool:

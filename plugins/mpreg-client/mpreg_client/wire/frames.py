@@ -422,6 +422,7 @@ class Stalled(Struct, frozen=True, array_like=True, tag=22):
     """The hub no longer waits for the client's subscribers of a topic that have long read nothing. They are to end."""
 
     topic: Name
+    queue: str = ""
 
 
 FROM_CLIENT = (

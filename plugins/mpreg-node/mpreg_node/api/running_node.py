@@ -503,13 +503,13 @@ class RunningNode(Federation, NodeApi):
 
         Messages that are published meanwhile wait in order.
         """
-        async with self._learning:
-            if not self._has_asked_for_bindings:
-                with anyio.move_on_after(within_s):
+        with anyio.move_on_after(within_s):
+            async with self._learning:
+                is_first, self._has_asked_for_bindings = not self._has_asked_for_bindings, True
+                if is_first:
                     await self.commands.wait_for_hub(within_s)
-                    if self._core.uplink.attached():
-                        await self.keys.catch_ups.gather(Span("federation", "", BINDINGS, is_prefix=True))
-                self._has_asked_for_bindings = True
+                if is_first and self._core.uplink.attached():
+                    await self.keys.catch_ups.gather(Span("federation", "", BINDINGS, is_prefix=True))
 
     @asynccontextmanager
     async def subscribe[T = Any](
@@ -557,7 +557,7 @@ class RunningNode(Federation, NodeApi):
         elif type(event) is Published:
             self._on_published(event)
         elif type(event) is SubscriberStalled and not event.client:
-            self.subscriptions.end_stalled(event.topic)
+            self.subscriptions.end_stalled(event.topic, event.queue)
         elif type(event) is NodeStateChanged and event.state == "draining":
             self.keys.watchers.dismiss()
         elif type(event) is PoolJoined:

@@ -53,7 +53,7 @@ class ClientMessages(Timer):
         """Tell a client that its subscription ends."""
         for source, session in self._sessions.items():
             if str(source) == event.client:
-                send_to_client(self._state, source, Stalled(event.topic))
+                send_to_client(self._state, source, Stalled(event.topic, event.queue))
                 for key, (token, _) in list(session.subscribed.items()):
                     if token not in self._messages.fanout.local:  # it was in a group
                         self._unsubscribe(session, *key)

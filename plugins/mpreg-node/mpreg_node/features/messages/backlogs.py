@@ -31,13 +31,15 @@ class Backlog:
     """One subscriber's unread messages, oldest first, each with the time of its delivery.
 
     It last read one, or had none, at `read_ns`. The newest one that it has read was delivered at `reached_ns`.
+    While older ones are unread, `skipped` has such a time, and when that was noticed.
     """
 
-    __slots__ = ("client", "keys", "reached_ns", "read_ns")
+    __slots__ = ("client", "keys", "reached_ns", "read_ns", "skipped")
 
     def __init__(self, client: str, now_ns: int) -> None:
         self.client, self.read_ns, self.reached_ns = client, now_ns, -1
         self.keys: dict[Key, int] = {}
+        self.skipped: tuple[int, int] | None = None
 
 
 class Backlogs(Timer):
@@ -133,10 +135,11 @@ class Backlogs(Timer):
         self.due_ns = state.now_ns + CHECK_NS if self._by_token else NEVER_NS
 
     def _blocked_topic(self, backlog: Backlog) -> str:
-        """Return the topic of a backlog's newest message, if that has no room for another. Else empty."""
+        """Return the topic of a backlog's newest message if that has no room, unless others' backlogs are the cause."""
         newest = self._spool.get(next(reversed(backlog.keys)))
-        is_full = newest is not None and not self._spool.has_room(newest.kept.record, newest.publisher)
-        return newest.kept.record.topic if newest is not None and is_full else ""
+        if newest is None or 4 * len(backlog.keys) * len(self._by_token) < self._spool.count(newest.kept.record.topic):
+            return ""
+        return "" if self._spool.has_room(newest.kept.record, newest.publisher) else newest.kept.record.topic
 
     def problems(self) -> list[Problem]:
         """Report the subscriber with the longest backlog among those that hold their publishers up."""
@@ -166,9 +169,16 @@ class Backlogs(Timer):
             if member.queue:  # it must get no further message. Its program learns of that only when it reads again
                 self._fanout.unsubscribe(token)
             state.exceeded("UNREAD_S_MAX")
-            state.emit(None, SubscriberStalled(topic, backlog.client))
+            state.emit(None, SubscriberStalled(topic, backlog.client, member.queue))
         elif member.queue and is_idle:
             self.release(token)
         elif member.queue:
-            before_ns = min(backlog.reached_ns, state.now_ns - UNREAD_NS)
-            self._give_up(token, list(takewhile(lambda key: backlog.keys[key] < before_ns, backlog.keys)))
+            self._return_skipped(token, backlog)
+
+    def _return_skipped(self, token: int, backlog: Backlog) -> None:
+        now_ns, oldest_ns = self._state.now_ns, next(iter(backlog.keys.values()))
+        if backlog.skipped is None or oldest_ns > backlog.skipped[0]:
+            backlog.skipped = (backlog.reached_ns, now_ns) if oldest_ns < backlog.reached_ns else None
+        elif now_ns - backlog.skipped[1] >= UNREAD_NS:
+            reached_ns = backlog.skipped[0]
+            self._give_up(token, list(takewhile(lambda key: backlog.keys[key] < reached_ns, backlog.keys)))

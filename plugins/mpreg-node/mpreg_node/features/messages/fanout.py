@@ -179,6 +179,12 @@ class Fanout:
         gateway = self.propagation.gateway
         return (stacks[0], gateway.id) if stacks and gateway is not None else None
 
+    def has_remote_member(self, group: str, topic: str, but: NodeId) -> bool:
+        """True if a present member of a pool leads to a subscriber of a queue group."""
+        if (answer := self.answers.get(topic)) is not None:
+            return group in answer.groups
+        return group in self._behind(self._state.lowest_first(), topic, is_present, but)
+
     def give(self, record: MessageRecord, group: str, load: Load) -> int | None:
         """Deliver a message to a local member of a queue group. Return its token, if there is one."""
         token = self.local.choose(group, record.topic, load)

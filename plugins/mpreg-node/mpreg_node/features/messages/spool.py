@@ -134,6 +134,10 @@ class Spool:
         """True if a message fits into all its accounts."""
         return self.full_account(record, publisher, queue) is None
 
+    def count(self, topic: str) -> int:
+        """Return the number of a topic's entries that wait for a receiver."""
+        return self._shares.get(("topic", topic, 1), NOTHING).messages
+
     def is_nearly_full(self) -> bool:
         """True if less than a sixteenth of the capacity is free."""
         return 16 * len(self) > 15 * CUSTODY_MESSAGES_MAX or 16 * self._bytes > 15 * CUSTODY_BYTES_MAX

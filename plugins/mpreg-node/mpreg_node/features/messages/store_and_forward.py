@@ -348,8 +348,8 @@ class StoreAndForward:
         if is_for_queue and self._fanout.bound.enqueue(kept.record, kept.group, partial(self._on_stored, kept.key)):
             entry.waiting.clear()
             return
-        load = partial(self.backlogs.load, entry.returned_by)
-        if not is_for_queue and (token := self._fanout.give(kept.record, kept.group, load)) is not None:
+        load, goes_on = partial(self.backlogs.load, entry.returned_by), is_for_queue or self._is_stuck_here(entry, but)
+        if not goes_on and (token := self._fanout.give(kept.record, kept.group, load)) is not None:
             member = self._fanout.local[token]
             entry.waiting.clear()
             if member.client or member.acknowledges:
@@ -366,6 +366,13 @@ class StoreAndForward:
             entry.waiting.add((stack.pool, node))
             if self._asked.get(kept.key) == node:
                 del self._asked[kept.key]  # it is theirs again, and may come back for good reason
+
+    def _is_stuck_here(self, entry: SpoolEntry, but: NodeId) -> bool:
+        """True if the group's only member here has returned the message, and another node has a member."""
+        group, topic = entry.kept.group, entry.kept.record.topic
+        if not entry.returned_by or self._fanout.local.members(group, topic) != {entry.returned_by}:
+            return False
+        return self._fanout.has_remote_member(group, topic, but)
 
     def _on_stored(self, key: Key) -> None:
         if (entry := self.kept.get(key)) is not None:

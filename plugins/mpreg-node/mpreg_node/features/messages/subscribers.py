@@ -97,6 +97,10 @@ class Subscribers:
         """The queue groups with a member here that wants a topic."""
         return {queue for queues in self._by_pattern.match(topic) for queue in queues if queue}
 
+    def members(self, queue: str, topic: str) -> set[int]:
+        """The members of a queue group that want a topic."""
+        return {token for queues in self._by_pattern.match(topic) for token in queues.get(queue, ())}
+
     def choose(self, queue: str, topic: str, load: Load = lambda token: 0) -> int | None:
         """Return the member of a queue group that matches the topic and has the least load. Equal ones take turns."""
         wanting = [queues[queue] for queues in self._by_pattern.match(topic) if queue in queues]
