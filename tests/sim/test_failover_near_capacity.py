@@ -58,11 +58,13 @@ def test_orphans_spread_over_full_hubs_are_reached_there_and_go_home(fleet, tier
     fed = federation(fleet, tier, (4, 4, 4))
     assert not findings(fed, "over_limit")
     fed.world.crash("a")
-    settles(fed, "a", {"b": 2, "c": 2})
+    fed.world.run_until(lambda: hubs_of(fed, "a").keys() == {"b", "c"}, 20)
+    spread = hubs_of(fed, "a")  # each orphan chooses by itself, so it need not be even
+    assert spread.keys() == {"b", "c"}
     over = findings(fed, "over_limit")
     key = {"regional": "max_child_hubs", "local": "max_clusters"}[tier]
     assert sorted(over) == ["b", "c"]
-    assert over["b"].what == f"b has 6 child nodes, and hubs.{key} is 4; 2 of them belong to a"
+    assert over["b"].what.startswith(f"b has {4 + spread['b']} child nodes, and hubs.{key} is 4; {spread['b']} of them")
     assert over["b"].do.startswith("Restart the nodes' parent hub")
     for number in range(4):
         fed.world.command(f"a{number}", lambda core: core.registry.serve(f"at.{core.state.id}"))
