@@ -45,6 +45,7 @@ class Fanout:
         self.bound = BoundQueues(state, self.local, self.propagation)
         self.wanting = lru_cache(TOPICS_REMEMBERED_MAX)(self._wanting)
         self._known = lru_cache(TOPICS_REMEMBERED_MAX)(self._count_known)
+        self._groups = lru_cache(TOPICS_REMEMBERED_MAX)(self._known_groups)
         self.wildcards = lru_cache(TOPICS_REMEMBERED_MAX)(self._wildcards)
 
     def subscribe(self, pattern: str, queue: str = "", client: str = "", *, acknowledges: bool = False) -> int:
@@ -67,6 +68,7 @@ class Fanout:
     def _changed(self) -> None:
         self.wanting.cache_clear()
         self._known.cache_clear()
+        self._groups.cache_clear()
         self.wildcards.cache_clear()
         self.answers.follow(self.propagation.gateway if self.propagation.is_gateway_alive else None)
 
@@ -108,8 +110,7 @@ class Fanout:
     def _count_known(self, topic: str) -> int:
         stacks = self._state.lowest_first()
         others = {node for stack in stacks for node in self._routed(stack, topic, "", is_expected)}
-        groups = self._own_groups(topic).union(self._behind(stacks, topic, is_expected))
-        return self.local.count(topic) + len(others) + len(groups)
+        return self.local.count(topic) + len(others) + len(self._groups(topic))
 
     def answer(self, topic: str, leaf: NodeId) -> Receivers:
         """The receivers of a leaf's message outside that leaf. This hub counts as one, with all that is beyond it."""
@@ -126,11 +127,13 @@ class Fanout:
 
     # queue groups
 
-    def groups(self, topic: str) -> set[str]:
+    def groups(self, topic: str) -> frozenset[str]:
         """The queue groups that want a topic, here and behind any member."""
         answer = self.answers.get(topic)
-        behind = answer.groups if answer is not None else self._behind(self._state.lowest_first(), topic, is_expected)
-        return self._own_groups(topic).union(behind)
+        return self._groups(topic) if answer is None else frozenset(answer.groups).union(self._own_groups(topic))
+
+    def _known_groups(self, topic: str) -> frozenset[str]:
+        return frozenset(self._behind(self._state.lowest_first(), topic, is_expected)).union(self._own_groups(topic))
 
     def _own_groups(self, topic: str) -> set[str]:
         """The queue groups that this node knows without a route: those with a member here, and bound queues."""
