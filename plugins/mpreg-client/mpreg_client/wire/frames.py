@@ -419,10 +419,10 @@ class Part(Struct, frozen=True, array_like=True, tag=21, gc=False):
 
 
 class Stalled(Struct, frozen=True, array_like=True, tag=22):
-    """The hub no longer waits for the client's subscribers of a topic that have long read nothing. They are to end."""
+    """The client's subscribers of a topic that have long read nothing are to end, or all in the group `queue`."""
 
     topic: Name
-    queue: str = ""
+    queue: Name = ""
 
 
 FROM_CLIENT = (
