@@ -77,6 +77,13 @@ async def test_a_traffic_policy_cannot_become_linearizable(it):
 
 
 @pytest.mark.anyio
+async def test_a_proposal_cannot_make_a_traffic_policy_linearizable(node):
+    async with node("hub", "global", "us") as hub:
+        with pytest.raises(InvalidInputError, match="a traffic policy is eventual"):
+            await hub.propose("mpreg.policy/shop", {})
+
+
+@pytest.mark.anyio
 @pytest.mark.slow
 @pytest.mark.parametrize("first", ["get", "put", "scan", "publish"])
 async def test_the_first_call_of_a_new_node_waits_for_its_hub(node, first):

@@ -126,9 +126,6 @@ class Keys(KeyValueBase, StateApi):
         named, replication = call.named_consistency, self._core.replication
         if (named or replication.consistency_of(key, scope, is_ephemeral=call.ephemeral)) == "eventual":
             return await self._commands.write(STATE_JOURNAL, put, call.timeout)
-        if str(key).startswith(POLICY_KEYS) and replication.consistency_of(key, scope) == "eventual":
-            why = "a traffic policy is eventual, so that it can be changed in a region that is cut off"
-            raise InvalidInputError(f"{why}: leave out the condition, the consistency and the policy", where=key)
         if policy not in (None, "consensus"):
             what = "a write with a condition" if call.is_conditional else "a linearizable write"
             raise InvalidInputError(f"{what} needs the policy consensus, got {policy}: leave out the policy", where=key)

@@ -21,7 +21,6 @@ from mpreg_core.errors import MpregError
 from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.limits import ERROR_CHARACTERS_MAX
 from mpreg_core.units import MS_PER_S, NEVER_NS, ns
-from mpreg_node.access.reserved import POLICY_KEYS
 from mpreg_node.crdt.counter import PNCounter
 from mpreg_node.features.clients.session import ClientSession
 from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
@@ -103,7 +102,6 @@ class ClientPuts(Feature, Timer):
             if (named or replication.consistency_of(call.key, call.scope, is_ephemeral=call.ephemeral)) == "eventual":
                 return self._apply
             has_options = call.ttl is not None or call.ephemeral or call.policy is not None
-            has_options |= named is not None and call.key.startswith(POLICY_KEYS)
             return None if has_options or replication.scopes.above(call.scope) is not None else self._propose
         except MpregError:  # of the scope
             return None

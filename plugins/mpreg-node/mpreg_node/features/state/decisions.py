@@ -44,6 +44,7 @@ from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import ITEM_BYTES_MAX, PROPOSALS_MAX
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_node.access.reserved import POLICY_KEYS
 from mpreg_node.crdt.clock import stamp_ms
 from mpreg_node.crdt.keys import FullKey, check_key, full_key, read_path
 from mpreg_node.crdt.registers import Decision, Lease
@@ -72,6 +73,10 @@ INDEXES_MAX = 100_000
 NO_ROOM = "the consensus engine has too many pending proposals"
 
 TO_CONVERT = "make it linearizable by writing its value with the policy consensus"
+
+POLICY_IS_EVENTUAL = (
+    "a traffic policy is eventual, so that it can be changed in a region that is cut off: write it with a plain put"
+)
 
 RESUBMIT, RESUBMIT_NS = "resubmit", 100 * NS_PER_MS
 """The timer that retries deferred proposals, in case that no proposal ends and makes room."""
@@ -245,7 +250,13 @@ class Decisions(Feature):
         full = full_key(scope, pool, key) if pool else self._replication.scopes.full(scope, key)
         if not own:
             check_free(full)
-            if self._replication.store.consistency(full) == "eventual":
+            if (
+                (kind := self._replication.store.consistency(full)) != "linearizable"
+                and key.startswith(POLICY_KEYS)
+                and not gone
+            ):
+                raise InvalidInputError(POLICY_IS_EVENTUAL, where=key)
+            if kind == "eventual":
                 self._convert(full, is_wanted=converts)
         text = encode_value(value)
         if not gone and not own:  # check first: no replica may refuse a committed value
