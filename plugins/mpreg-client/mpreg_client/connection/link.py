@@ -163,7 +163,7 @@ class Link:
                 raise BrokenLinkError(f"another program listens at {Endpoint(host, port)}")
             link._on_welcome(
                 await link._exchange(
-                    ClientHello(federation, WIRE_VERSION, token, bool(shortcut_to), True, home, PROTOCOL_VERSION, True),
+                    ClientHello(federation, WIRE_VERSION, token, bool(shortcut_to), True, home, PROTOCOL_VERSION),
                     hint,
                 )
             )

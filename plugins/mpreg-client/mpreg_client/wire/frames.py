@@ -80,7 +80,7 @@ class ClientHello(Struct, frozen=True, array_like=True, tag=1):
 
     If it `is_shortcut`, the client has another hub, and a refusal costs it nothing. `home` names that other hub, in
     whose region the client's calls count. A hub of 0.5.0 needs `has_metadata` to be true. `protocol` is the client's
-    `PROTOCOL_VERSION`, which 0.5.0 does not send. If it `acknowledges`, it says `Took` for a `Delivery` that asks.
+    `PROTOCOL_VERSION`, which 0.5.0 does not send. From 11 on, it says `Took` for a `Delivery` that asks.
     """
 
     federation: Name
@@ -90,7 +90,6 @@ class ClientHello(Struct, frozen=True, array_like=True, tag=1):
     has_metadata: bool = False
     home: Name = ""
     protocol: int = 0
-    acknowledges: bool = False
 
 
 class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):

@@ -268,7 +268,7 @@ class Clients(Feature):
         session = self.sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew, access=access)
         if identity.expires_ms:
             self._note_arrival(identity)
-        session.caller, session.protocol, session.acknowledges = (hello.home, name), hello.protocol, hello.acknowledges
+        session.caller, session.protocol = (hello.home, name), hello.protocol
         apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
         self._schedule_check(session)

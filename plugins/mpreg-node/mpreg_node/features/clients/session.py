@@ -35,8 +35,6 @@ class ClientSession:
     """That of `access`, kept for the path of a request."""
     is_closed: bool = False
     protocol: int = PROTOCOL_VERSION
-    acknowledges: bool = False
-    """It says when its program has read an at-least-once message."""
     caller: tuple[str, str] = ("", "")
     """Its own hub, if this connection is a shortcut, and its name."""
     requests: dict[int, str] = field(default_factory=dict)  # number -> the request's id
@@ -46,6 +44,11 @@ class ClientSession:
     wants: dict[tuple[str, str], tuple[str, ...]] = field(default_factory=dict)  # (pattern, queue) -> its granted parts
     subscribed: dict[tuple[str, str], tuple[int, int]] = field(default_factory=dict)  # (part, queue) -> token, users
     publishing: int = 0  # messages that wait for their answer
+
+    @property
+    def acknowledges(self) -> bool:
+        """True if it says when its program has read an at-least-once message."""
+        return self.protocol >= PROTOCOL_VERSION
 
     @property
     def publisher(self) -> str:

@@ -175,8 +175,8 @@ def are_rivals(other: Member, hub: Member) -> bool:
 
 def may_act_for(other: Member, hub: Member) -> bool:
     """True if a member is the standby that has taken a regional hub's pool over. One of 0.5.0 does not say so."""
-    is_silent = protocol_of(other) < PROTOCOL_VERSION and other.id != hub.id and _share_region(other, hub)
-    return other.acts_for == hub.id or is_silent
+    cannot_say = protocol_of(other) < PROTOCOL_VERSION and other.id != hub.id and _share_region(other, hub)
+    return other.acts_for == hub.id or cannot_say
 
 
 def _share_region(other: Member, hub: Member) -> bool:
