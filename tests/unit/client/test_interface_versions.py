@@ -3,6 +3,7 @@
 import inspect
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from datetime import date
 from random import Random
 from typing import Any
 
@@ -211,3 +212,18 @@ def test_strict_has_only_its_safe_value():
     assert handlers_of(Files, Files(), "files", is_blocking=False, strict=True)
     with pytest.raises(InvalidInputError, match="remove the option"):
         handlers_of(Files, Files(), "files", is_blocking=False, strict=False)
+
+
+@pytest.mark.anyio
+async def test_an_argument_of_type_any_arrives_unchanged_or_is_refused(node):
+    class Notes:
+        async def keep(self, note: Any) -> Any:
+            return note
+
+    async with node("hub", "global", "us") as hub:
+        await hub.serve_all(Notes, Notes(), name="notes")
+        notes = hub.stub(Notes, name="notes")
+        assert await notes.keep({"a": [1, None]}) == {"a": [1, None]}
+        for changed in ({1: "a", "1": "b"}, {"on": date(2027, 1, 1)}):
+            with pytest.raises(InvalidInputError, match="would arrive"):
+                await notes.keep(changed)

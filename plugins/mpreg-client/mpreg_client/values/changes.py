@@ -108,8 +108,10 @@ def check_unchanged(objects: list[Any], *, keeps_marks: bool = True) -> None:
 
 def change_as(value: Any, kind: Any, name: str) -> str:
     """Say how a value would change at a receiver that reads it as a type, if it would. The text begins with `name`."""
-    if kind is Any or (cls := type(value)) in SCALARS or isinstance(value, BYTES) or hooks_of(cls):
+    if (cls := type(value)) in SCALARS or isinstance(value, BYTES) or hooks_of(cls):
         return ""
+    if kind is Any and is_record(cls):  # its receiver asks for plain JSON
+        kind = cls
     change = _report(_declared(kind), [value])
     if change and cls not in (dict, *ROWS) and all(it in alternatives(kind) for it in (Any, cls)):
         return change_as(value, cls, name)  # programs rely on `Any | Order`, whose receiver gets plain JSON
