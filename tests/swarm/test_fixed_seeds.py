@@ -11,7 +11,7 @@ pytestmark = pytest.mark.timeout(300)
 
 FIXED = (21, 20, *range(22, 36))  # `make test` runs the first, which is quick
 
-APART = {"bindings", "bulk", "handlers", "interfaces", "security"}
+APART = {"bindings", "bulk", "groups", "handlers", "interfaces", "security"}
 SEEDS_APART = (7403, 7411, 7413)
 """These run each workload of `APART` alone. The other seeds here leave those out."""
 
@@ -208,3 +208,9 @@ def test_a_whole_seed_that_failed_with_distance(plan):
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_IN_A_JOIN], ids=name_of)
 def test_a_seed_that_failed_in_a_join_or_a_restore(plan):
     check(plan.keeping(set(plan.parts) - {"two_restores", "unconfigured", "apart"}))
+
+
+@pytest.mark.slow
+def test_a_message_that_goes_round_the_hubs_of_its_group_is_not_taken_for_a_duplicate():
+    plan = draw(59)
+    check(replace(without_distance(plan).keeping(set(plan.parts) - {"slow_pool"}), workloads=("groups",)))

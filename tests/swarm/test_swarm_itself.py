@@ -48,6 +48,7 @@ from mpreg_node.builtin.backup.api import BackupApi
 from mpreg_node.features.backup.feature import Backup
 from mpreg_node.features.backup.markers import Markers
 from mpreg_node.features.messages.bound_queues import BoundQueues
+from mpreg_node.features.messages.store_and_forward import StoreAndForward
 from mpreg_node.features.operations.findings import Findings
 from mpreg_node.features.requests.capacity.service_queue import ServiceQueue
 from mpreg_node.features.requests.lifecycle import flows as hub_flows
@@ -175,6 +176,10 @@ PLANTED = {
     "early release": (
         *(BoundQueues, "enqueue", releases_before_the_commit, "bindings"),
         (("bindings",), "partition", "blackout"),
+    ),
+    "unread messages count as read": (
+        *(StoreAndForward, "_on_returned", lambda self, key, token: self._on_read(key), "groups"),
+        (("groups",),),
     ),
     "no refusal": (Access, "require", lambda *_: None, "teams", (("teams",),)),
     "stale names": (Responder, "on_change", lambda *_: None, "dns", (("dns",),)),

@@ -5,6 +5,7 @@ from swarm.workloads.bindings import Bindings
 from swarm.workloads.bulk import Bulk
 from swarm.workloads.gateway import Gateway
 from swarm.workloads.grants import LostGrants
+from swarm.workloads.groups import Groups
 from swarm.workloads.handlers import Handlers
 from swarm.workloads.interfaces import Interfaces
 from swarm.workloads.keys import Counters, ExpiringKeys, LargeWrites, OwnWrites, Registers, Watches, WriteBursts
@@ -48,4 +49,5 @@ WORKLOADS = {
     "security": SecurityChanges,
     "handlers": Handlers,
     "bulk": Bulk,
+    "groups": Groups,
 }

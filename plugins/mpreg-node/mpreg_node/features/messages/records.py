@@ -68,7 +68,8 @@ class Deliver(Struct, frozen=True, array_like=True, tag=6):
     once comes for the plain subscribers, or for one `group`.
 
     `relay`: a leaf sends it by its default route, or a draining hub hands it over, so the hub also routes it within the
-    pool. `unconfirmed`: the leaf took it from its publisher without knowing a receiver.
+    pool. `unconfirmed`: the leaf took it from its publisher without knowing a receiver. `hops` counts the transfers of
+    a group's message. It tells a retransmission from a message that has gone round, and is the only copy.
     """
 
     pool: Name
@@ -79,6 +80,7 @@ class Deliver(Struct, frozen=True, array_like=True, tag=6):
     group: Name = ""
     relay: bool = False
     unconfirmed: bool = False
+    hops: Natural = 0
 
 
 class TookCustody(Struct, frozen=True, array_like=True, tag=7):

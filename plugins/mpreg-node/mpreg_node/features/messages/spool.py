@@ -18,7 +18,7 @@ class SpooledMessage(Struct, frozen=True, array_like=True, tag=1):
     """A stored message for one queue group, or for the plain subscribers if `group` is empty.
 
     `came` is its source pool. `served` are the groups that other nodes deliver to. `awaited` are the next hops that
-    were absent, which a restarted node would not know. `expires_ms` is not read.
+    were absent, which a restarted node would not know. `expires_ms` is not read. `hops` is as in `Deliver`.
     """
 
     record: MessageRecord
@@ -28,6 +28,7 @@ class SpooledMessage(Struct, frozen=True, array_like=True, tag=1):
     came: PoolId = ""
     served: tuple[str, ...] = ()
     awaited: tuple[tuple[PoolId, NodeId], ...] = ()
+    hops: int = 0
 
     @property
     def key(self) -> Key:

@@ -78,7 +78,7 @@ class StoreAndForward:
         self.on_progress: Callable[[str], None] = lambda message_id: None
         self.journaled = JournaledStore(state, self.kept, CUSTODY_JOURNAL, "its messages are then lost")
         self._recent: BoundedCache[str, MessageRecord] = BoundedCache(RECENT_MESSAGES_MAX, RECENT_BYTES_MAX)
-        self._asked: OrderedDict[Key, NodeId] = OrderedDict()  # who asked for a group's messages that were taken on
+        self._asked: OrderedDict[Key, tuple[NodeId, int]] = OrderedDict()  # a group's message -> sender, `hops`
         self._purged_ns = -NS_PER_S
         self.due: TimerQueue[Key] = TimerQueue(self.on_deadline)
 
@@ -162,16 +162,17 @@ class StoreAndForward:
     def take_for_group(self, record: MessageRecord, source: NodeId, deliver: Deliver) -> bool:
         """Spool a received message for a queue group. Return False if the only route to it is back to the sender."""
         group, topic = deliver.group, record.topic
-        if self._asked.get((record.id, group)) == source:
+        if self._asked.get((record.id, group)) == (source, deliver.hops):
             return True  # a duplicate: the acknowledgement was lost
         came = "" if deliver.relay else deliver.pool
         others, but = self._other_stacks(came), source if deliver.relay else ""
         if group not in self._fanout.local.queues(topic) and self._fanout.serving(others, group, topic, but) is None:
             return False
-        self._asked[record.id, group] = source
+        self._asked[record.id, group] = source, deliver.hops
         if len(self._asked) > ASKED_MAX:
             self._asked.popitem(last=False)
-        self._add(SpoolEntry(self._kept(record, deliver.born_ms, group, came)), but)
+        kept = structs.replace(self._kept(record, deliver.born_ms, group, came), hops=deliver.hops)
+        self._add(SpoolEntry(kept), but)
         return True
 
     def take_for_queue(self, record: MessageRecord, source: NodeId, deliver: Deliver) -> bool:
@@ -364,8 +365,8 @@ class StoreAndForward:
         if found is not None:
             stack, node = found
             entry.waiting.add((stack.pool, node))
-            if self._asked.get(kept.key) == node:
-                del self._asked[kept.key]  # it is theirs again, and may come back for good reason
+            if self._asked.get(kept.key) == (node, 0):
+                del self._asked[kept.key]  # that node counts no hops, and may send it back for good reason
 
     def _is_stuck_here(self, entry: SpoolEntry, but: NodeId) -> bool:
         """True if the group's only member here has returned the message, and another node has a member."""
@@ -386,9 +387,8 @@ class StoreAndForward:
             if member is not None and not self._is_underway(entry, pool, node):
                 item = item or message_item(kept.record, kept.born_ms)
                 relay = self._fanout.is_gateway(node) or self._hands_over(entry)
-                deliver = Deliver(
-                    pool, item.key, item.payload, item.born_ms, kept.served, kept.group, relay, entry.is_unconfirmed
-                )
+                how = kept.served, kept.group, relay, entry.is_unconfirmed, kept.hops + 1 if kept.group else 0
+                deliver = Deliver(pool, item.key, item.payload, item.born_ms, *how)
                 self._pacer.send(member, "gossip", (pool, kept.key), deliver, len(item.key) + len(item.payload))
 
     def _is_underway(self, entry: SpoolEntry, pool: PoolId, node: NodeId) -> bool:
