@@ -201,7 +201,7 @@ def older_disk(trouble: Trouble, step: Step, rng: Random) -> Script:
     hub = rng.choice(trouble.federation.deciders)
 
     def go_back() -> Script:
-        copy = shutil.copytree(hub.folder, hub.folder.with_name(step.name))
+        copy = shutil.copytree(hub.folder, hub.folder.with_name("snapshots") / step.name)
         yield log_uniform(rng, 2, 5)
         hub.kill()
         hub.wipe()
