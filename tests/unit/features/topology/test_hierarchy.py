@@ -9,7 +9,7 @@ from mpreg_core.ids import TIERS
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.topology import hierarchy
-from mpreg_node.features.topology.hierarchy import UNSEEN_NS, VIEW_NS, VIEW_REFRESH_NS, hub_item
+from mpreg_node.features.topology.hierarchy import REVIEW_NS, UNSEEN_NS, VIEW_NS, VIEW_REFRESH_NS, hub_item
 from mpreg_node.wire.hub_summary import bare_member, decode_summary
 
 
@@ -112,7 +112,8 @@ def test_a_change_below_a_hub_is_told_upwards_and_across_within_a_second(world):
 def test_a_router_gets_a_new_view_now_and_then_for_the_round_trips(world):
     router = world.nodes["r-us"].core.state.own_pool().router.machine
     router.view = None
-    world.run(VIEW_REFRESH_NS / NS_PER_S + 0.1)
+    longest_review_ns = 1.2 * REVIEW_NS  # the first review after the period makes the view
+    world.run_until(lambda: router.view is not None, (VIEW_REFRESH_NS + longest_review_ns) / NS_PER_S)
     assert set(router.view.members) == {"r-us", "l-us-1"}
 
 
