@@ -7,7 +7,7 @@ from typing import Annotated
 import pytest
 from msgspec import Meta, Struct
 
-from mpreg_node.config.decode import Decoder
+from mpreg_node.config.decode import Decoder, describe
 from mpreg_node.config.load import read_config
 from mpreg_node.config.problems import ConfigProblems
 from mpreg_node.config.values import values
@@ -276,6 +276,14 @@ def test_the_name_of_a_plugins_option_gives_its_unit():
     assert decoder.struct(Options, given, ()) == Options(0.25, 2000, 65536, 0, 0, 86400, "5s")
     decoder.struct(Options, {"batch_size": "1KiB", "eject_after": "5s", "timeout_ms": "1us"}, ())
     assert [problem.path for problem in decoder.problems] == ["batch_size", "eject_after", "timeout_ms"]
+
+
+@pytest.mark.parametrize(
+    ("bounds", "words"),
+    [(Meta(gt=0.0, le=77.0), "a number > 0 and <= 77"), (Meta(ge=0.0, le=10.05), "a number from 0 to 10.05")],
+)
+def test_a_whole_bound_is_told_without_a_fraction(bounds, words):
+    assert describe(Annotated[float, bounds]) == words
 
 
 def test_a_comment_behind_a_path_in_an_environment_file_is_refused(read):

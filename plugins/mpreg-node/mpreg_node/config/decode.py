@@ -225,9 +225,11 @@ def describe(kind: Any) -> str:
     if is_struct(kind) or origin is dict:
         return "a mapping"
     word = _KINDS.get(origin or kind, "")
-    if {"ge", "le"} <= bounds.keys():
-        return f"{word} from {bounds['ge']} to {bounds['le']}"
-    limits = " and ".join(f"{_SIGNS[sign]} {bound}" for sign, bound in bounds.items())
+    # `Annotated` caches by equality, so a bound that was written as 0 can arrive as another module's 0.0.
+    texts = {sign: str(bound).removesuffix(".0") for sign, bound in bounds.items()}
+    if {"ge", "le"} <= texts.keys():
+        return f"{word} from {texts['ge']} to {texts['le']}"
+    limits = " and ".join(f"{_SIGNS[sign]} {text}" for sign, text in texts.items())
     return f"{word} {limits}".strip()
 
 
