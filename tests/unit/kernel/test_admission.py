@@ -4,6 +4,7 @@ import dataclasses
 
 import pytest
 from msgspec.structs import replace
+from restored import restored
 
 from mpreg_core.contracts.members import Address
 from mpreg_core.frames.codec import MessageDecoder, decode_frame
@@ -17,8 +18,8 @@ CONTROL = MessageDecoder((Welcome, Refused, WhoIsThere, Mark))
 ELSEWHERE = Address("elsewhere", 1, 2, 3, 4)
 
 
-@pytest.fixture(scope="module")
-def world(federation):
+@restored
+def _one_full_hub(federation):
     """Region us with two local hubs; each takes two children, and `l-us-1` has them."""
     fed = federation()
     fed.grow(regions=("us",), clusters=0, capacity=2)
@@ -27,6 +28,11 @@ def world(federation):
     assert fed.world.run_until(fed.complete, 10) < 5
     fed.world.run(2)
     return fed.world
+
+
+@pytest.fixture
+def world(federation):
+    return _one_full_hub(federation)
 
 
 def newcomer(world, id="new", tier="cluster", **more):

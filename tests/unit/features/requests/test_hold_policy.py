@@ -1,6 +1,7 @@
 """How long a request without a way waits for one: a table of what this node knows of the place that was asked for."""
 
 import pytest
+from restored import restored
 
 from mpreg_core.contracts.router import Refuse
 from mpreg_core.units import NS_PER_MS, NS_PER_S
@@ -11,8 +12,8 @@ from mpreg_node.features.requests.routing.hold_policy import GONE_NS, LOST_NS, R
 from mpreg_node.features.topology.hierarchy import VIEW_NS
 
 
-@pytest.fixture(scope="module")
-def core(federation):
+@restored
+def _settled_hub(federation):
     """A settled hub; `a` below it serves `pay`."""
     fed = federation()
     fed.grow(regions=("us",), hubs=1, clusters=0)
@@ -21,6 +22,11 @@ def core(federation):
     fed.world.command("a", lambda core: core.registry.serve("pay"))
     fed.world.run(10)
     return fed.world.nodes["l-us-1"].core
+
+
+@pytest.fixture
+def core(federation):
+    return _settled_hub(federation)
 
 
 @pytest.fixture

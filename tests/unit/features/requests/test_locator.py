@@ -3,6 +3,7 @@
 import pytest
 from fleets import formed
 from msgspec.structs import replace
+from restored import restored
 
 from mpreg_core.api.clusters import Cluster
 from mpreg_node.features.registry.policies import (
@@ -14,8 +15,8 @@ from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
 from mpreg_node.features.requests.routing.locator import CACHE_NS, Locator
 
 
-@pytest.fixture(scope="module")
-def world(federation):
+@restored
+def _two_regions(federation):
     """`pay` is served below three local hubs; `shop` sells by HTTP, and is registered with the hub `l-us-1`."""
     fed = formed(federation, regions=("us", "eu"))
     for node in ("c-us-1-1", "c-us-2-1", "c-eu-1-1"):
@@ -24,6 +25,11 @@ def world(federation):
     fed.world.command("l-us-1", lambda core: core.registrations.register(shop))
     fed.world.run(3)
     return fed.world
+
+
+@pytest.fixture
+def world(federation):
+    return _two_regions(federation)
 
 
 def asking(service="pay", **more):

@@ -3,6 +3,7 @@
 import pytest
 from fleets import formed
 from msgspec.structs import replace
+from restored import restored
 
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.ids import TIERS
@@ -13,8 +14,8 @@ from mpreg_node.features.topology.hierarchy import REVIEW_NS, UNSEEN_NS, VIEW_NS
 from mpreg_node.wire.hub_summary import bare_member, decode_summary
 
 
-@pytest.fixture(scope="module")
-def world(federation):
+@restored
+def _two_regions(federation):
     """`shop` is registered with `l-us-1`, and `c-eu-1-1` serves `pay`."""
     fed = federation()
     fed.grow(hubs=1, capacity=4, tags={"zone": "a"})
@@ -24,6 +25,11 @@ def world(federation):
     fed.world.command("c-eu-1-1", lambda core: core.registry.serve("pay"))
     fed.world.run(3)
     return fed.world
+
+
+@pytest.fixture
+def world(federation):
+    return _two_regions(federation)
 
 
 def hubs(world, node, pool):
