@@ -87,18 +87,15 @@ def kind(found: dict[str, Any], defs: dict[str, Any]) -> str:
 
 
 def _bounds(found: dict[str, Any]) -> Iterator[str]:
+    from mpreg_node.config.quantities import plain_bound
+
     if "minimum" in found and "maximum" in found:
-        yield f"{_plain(found['minimum'])} to {_plain(found['maximum'])}"
+        yield f"{plain_bound(found['minimum'])} to {plain_bound(found['maximum'])}"
     else:
-        yield from (f"{words} {_plain(found[key])}" for key, words in _SIDES.items() if key in found)
+        yield from (f"{words} {plain_bound(found[key])}" for key, words in _SIDES.items() if key in found)
     if found.get("minLength", 0) > 1:
         yield f"at least {found['minLength']} characters"
     if "maxLength" in found:
         yield f"up to {found['maxLength']} characters"
     if "pattern" in found:
         yield f"like {found['pattern']}"
-
-
-def _plain(bound: float) -> float:
-    """60 for 60.0: `Annotated` keeps whichever of two equal bounds a process saw first."""
-    return int(bound) if float(bound).is_integer() and abs(bound) < 1e15 else bound

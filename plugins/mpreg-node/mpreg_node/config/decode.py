@@ -19,7 +19,7 @@ from mpreg_core.errors import did_you_mean
 from mpreg_core.names import Tier, TierName, stored_tier
 from mpreg_node.config.placeholders import why_no_secret
 from mpreg_node.config.problems import Origins, Path, Problem, problem_at
-from mpreg_node.config.quantities import advice, parse_quantity, unit_of
+from mpreg_node.config.quantities import advice, parse_quantity, plain_bound, unit_of
 
 SECRET = {"secret": True}
 """`Meta(extra=SECRET)` on a field's type keeps its value out of all output."""
@@ -215,7 +215,7 @@ def describe(kind: Any) -> str:
                     return meta.description
                 if any(getattr(meta, bound) is not None for bound in ("min_length", "max_length", "pattern")):
                     return ""
-                bounds |= {sign: getattr(meta, sign) for sign in _SIGNS if getattr(meta, sign) is not None}
+                bounds |= {sign: plain_bound(bound) for sign in _SIGNS if (bound := getattr(meta, sign)) is not None}
     origin = get_origin(kind)
     if origin is Literal:
         return f"one of {', '.join(map(str, get_args(kind)))}"
@@ -225,11 +225,9 @@ def describe(kind: Any) -> str:
     if is_struct(kind) or origin is dict:
         return "a mapping"
     word = _KINDS.get(origin or kind, "")
-    # `Annotated` caches by equality, so a bound that was written as 0 can arrive as another module's 0.0.
-    texts = {sign: str(bound).removesuffix(".0") for sign, bound in bounds.items()}
-    if {"ge", "le"} <= texts.keys():
-        return f"{word} from {texts['ge']} to {texts['le']}"
-    limits = " and ".join(f"{_SIGNS[sign]} {text}" for sign, text in texts.items())
+    if {"ge", "le"} <= bounds.keys():
+        return f"{word} from {bounds['ge']} to {bounds['le']}"
+    limits = " and ".join(f"{_SIGNS[sign]} {bound}" for sign, bound in bounds.items())
     return f"{word} {limits}".strip()
 
 

@@ -116,3 +116,8 @@ def advice(text: str, unit: str | None) -> str:
     if unit is not None:
         return f": write {unit}, or a duration such as 500ms, 30s or 1m30s"
     return ": this key has no unit" if _TERM.fullmatch(text) else ""
+
+
+def plain_bound(bound: float) -> float:
+    """60 for 60.0: `Annotated` keeps whichever of two equal bounds a process saw first."""
+    return int(bound) if float(bound).is_integer() and abs(bound) < 1e15 else bound
