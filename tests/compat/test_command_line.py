@@ -51,7 +51,7 @@ def key_breaks(old, new, announced):
             if key not in announced:
                 yield f"{key}: is gone"
             continue
-        if before["default"] not in ("...", now["default"]):
+        if before["default"] not in ("...", now["default"]) and key.rpartition(".")[2] not in announced:
             yield f"{key}: default was {before['default']}, is {now['default']}"
         if now["values"] and (lost := set(before["values"]) - set(now["values"])):
             yield f"{key}: lost {sorted(lost)}"

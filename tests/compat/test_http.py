@@ -61,7 +61,7 @@ def route_breaks(old, new, announced):
         for field, (_, default) in old_request.items():
             if field not in request:
                 yield f"{route}: no longer takes {field}"
-            elif default not in (None, request[field][1]):
+            elif default not in (None, request[field][1]) and field.rpartition(".")[2] not in announced:
                 yield f"{route}: default of {field} was {default}, is {request[field][1]}"
         for field, (is_required, _) in request.items():
             if is_required and "." not in field and not old_request.get(field, (False,))[0]:
