@@ -2,8 +2,10 @@
 
 import json
 import signal
+import ssl
 
 import pytest
+import trustme
 from etcd_servers import Etcd, needs_etcd, needs_etcdctl
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, needs_etcd]
@@ -90,3 +92,28 @@ def test_the_pool_follows_an_etcd_that_is_restored_from_a_snapshot(nodes, server
     tools.until(lambda: value(one, "other") == "new", 30, "another member reads it")
     assert one.ask("GET", "/api/state/later?scope=pool&consistency=linearizable")[0] == 404
     assert "etcd has lost writes of pool local:hub" in two.log()
+
+
+def test_a_hub_logs_in_once_an_etcd_that_checks_certificates_has_users(tools, tmp_path):
+    """etcd's gateway has the server's certificate. Its common name must not count as the caller's."""
+    authority, (ca, server, own) = trustme.CA(), (tmp_path / f"{name}.pem" for name in ("ca", "etcd", "hub"))
+    authority.cert_pem.write_to_path(ca)
+    authority.issue_cert("127.0.0.1", common_name="etcd-1").private_key_and_cert_chain_pem.write_to_path(server)
+    authority.issue_cert("hub").private_key_and_cert_chain_pem.write_to_path(own)
+    (tmp_path / "password").write_text("secret")
+    context = ssl.create_default_context(cafile=ca)
+    context.load_cert_chain(own)
+    flags = ["--cert-file", server, "--key-file", server, "--trusted-ca-file", ca, "--client-cert-auth"]
+    with Etcd(tmp_path, options=flags, scheme="https") as etcd:
+        etcd.wait(context)
+        files = {"ca_file": ca, "cert_file": own, "key_file": own, "password_file": tmp_path / "password"}
+        config = tools.guide_config(HUB, "local", "us-east", network={"listen_host": "127.0.0.1"})
+        config["consensus"] = {"strategy": "etcd", "endpoints": list(etcd.endpoints), "username": "root"}
+        config["consensus"] |= {key: str(path) for key, path in files.items()}
+        hub = tools.node(tmp_path, config, ports=tools.free_ports()).start()
+        tools.until(lambda: hub.answers() and write(hub, 1) == 200, 30, "the first write")
+        etcd.call("/v3/auth/user/add", name="root", password="secret", context=context)
+        etcd.call("/v3/auth/role/add", name="root", context=context)
+        etcd.call("/v3/auth/user/grant", user="root", role="root", context=context)
+        etcd.call("/v3/auth/enable", context=context)
+        tools.until(lambda: write(hub, 2) == 200, 30, "a write after the login")

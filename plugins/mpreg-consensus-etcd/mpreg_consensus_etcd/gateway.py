@@ -256,6 +256,7 @@ class Gateway:
     def _request(self, at: int, path: str, body: Any, time: Mapping[str, float | None]) -> dict[str, Any]:
         content = msgspec.json.encode(body)
         headers = {
+            "accept": "application/json",  # without it, etcd takes its own certificate for that of the caller
             "content-type": "application/json",
             "content-length": str(len(content)),
             "grpc-metadata-hasleader": "true",  # a member without a leader refuses requests, and ends its watches
