@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from mpreg_client.values.annotations import SCALARS, by_class, fields_of
+from mpreg_client.values.exclusions import without_excluded
 from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.model_json import marked
 from mpreg_client.values.models import adapter_of, field_of, has_schema, is_secret, writing_of
@@ -37,7 +38,7 @@ def _encode_other(value: Any) -> Any:
     if hasattr(value, "model_dump_json"):
         return model_json(value)
     if hooks := hooks_of(type(value)):
-        sent = hooks.encode(value)
+        sent = without_excluded(hooks.encode(value))
         check_plain(sent if hooks.sent_as is Any else msgspec.to_builtins(sent, enc_hook=_checked), True, [])
         return sent
     if is_secret(value):
@@ -45,7 +46,7 @@ def _encode_other(value: Any) -> Any:
     if has_schema(type(value)):
         return msgspec.Raw(adapter_of(type(value)).dump_json(value))
     if hooks := standard_hooks(type(value)):
-        if may_hold_nan(sent := hooks.enc_hook(value)):
+        if may_hold_nan(sent := without_excluded(hooks.enc_hook(value))):
             check_plain(sent, True, [])
         return sent
     hint = await_hint(value) or "; convert it, or call `register_type`"

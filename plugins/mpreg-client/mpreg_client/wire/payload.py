@@ -18,6 +18,7 @@ from mpreg_client.values.encoding import (
     is_object,
     may_hold_nan,
 )
+from mpreg_client.values.exclusions import without_excluded
 from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.marks import unmarked
 from mpreg_client.wire.call_form import split_form
@@ -46,8 +47,8 @@ def encode_payload(payload: Payload) -> bytes:
         if cls in _PLAIN:
             text = encode_json(payload)
         elif is_object(cls) or (isinstance(payload, tuple) and hasattr(cls, "_fields")):
-            if b"null" in (text := encode_json(payload)) and may_hold_nan(payload):
-                check_plain(msgspec.to_builtins(payload, enc_hook=lambda checked: None), True, [])
+            if b"null" in (text := encode_json(sent := without_excluded(payload))) and may_hold_nan(sent):
+                check_plain(msgspec.to_builtins(sent, enc_hook=lambda checked: None), True, [])
             if may_change(payload):
                 check_unchanged([payload])
             return text
@@ -59,6 +60,8 @@ def encode_payload(payload: Payload) -> bytes:
         check_plain(payload, b"null" in text and may_hold_nan(payload), objects)
         if objects:
             check_unchanged(objects)
+            if (sent := without_excluded(payload)) is not payload:
+                return encode_json(sent)
     except NOT_ENCODED as error:
         raise InvalidInputError(f"expected a payload of JSON or of bytes alone: {explain(error, payload)}") from None
     return text

@@ -14,6 +14,7 @@ from mpreg_client.values.annotations import Undefined, alternatives, by_type, hi
 from mpreg_client.values.changes import change_as
 from mpreg_client.values.decoding import read
 from mpreg_client.values.encoding import check_plain, encode_json
+from mpreg_client.values.exclusions import without_excluded
 from mpreg_client.wire.error_details import ErrorDetails
 from mpreg_client.wire.payload import decode_payload
 from mpreg_core.errors import SERVICE_ERROR_ATTRIBUTES, HandlerError, ServiceError
@@ -34,7 +35,7 @@ def details_for(error: ServiceError) -> ErrorDetails:
     record = _record((cls, names))(*(getattr(error, it) for it in names))
     if change := change_as(record, type(record), cls.__name__):
         raise ValueError(change)
-    body = encode_json(record)
+    body = encode_json(without_excluded(record))
     check_plain(record, True, [])
     if len(body) > ERROR_FIELDS_BYTES_MAX:
         raise ValueError(f"expected at most {ERROR_FIELDS_BYTES_MAX} bytes, got {len(body)}; return them instead")

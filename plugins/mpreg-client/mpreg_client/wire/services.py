@@ -9,6 +9,7 @@ import msgspec
 
 from mpreg_client.values.changes import check_unchanged
 from mpreg_client.values.encoding import NOT_ENCODED, check_plain, explain, plain_other
+from mpreg_client.values.exclusions import without_excluded
 from mpreg_client.wire.arguments import check_texts
 from mpreg_client.wire.instance_checks import check_reason
 from mpreg_core.api.clusters import Cluster, Coordinates
@@ -354,7 +355,9 @@ def to_json(value: object, *, from_program: bool = False) -> Json:
             return cast("Json", msgspec.to_builtins(value, builtin_types=_BYTES, enc_hook=plain_other))
         objects: list[object] = []
         check_plain(value, False, objects)
-        data: Json = msgspec.to_builtins(value, str_keys=True, enc_hook=plain_other)
+        data: Json = msgspec.to_builtins(
+            without_excluded(value) if objects else value, str_keys=True, enc_hook=plain_other
+        )
         if objects:
             check_unchanged(objects, keeps_marks=False)
     except NOT_ENCODED as error:
