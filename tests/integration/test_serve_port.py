@@ -128,6 +128,23 @@ http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.Simpl
 
 
 @pytest.mark.slow
+def test_gunicorn_listens_on_loopback_only_as_it_would_alone(site):
+    pytest.importorskip("gunicorn")
+    wrapper = site.serve(program=(sys.executable, "-m", "gunicorn", "app"))
+    assert (site.post()["port"], f"Listening at: http://127.0.0.1:{wrapper.port} " in wrapper.log()) == (
+        wrapper.port,
+        True,
+    )
+
+
+@pytest.mark.slow
+def test_the_bind_of_gunicorns_own_configuration_holds(site):
+    pytest.importorskip("gunicorn")
+    (site.folder / "gunicorn.conf.py").write_text("import os\nbind = f'0.0.0.0:{os.environ[\"PORT\"]}'\n")
+    assert "Listening at: http://0.0.0.0:" in site.serve(program=(sys.executable, "-m", "gunicorn", "app")).log()
+
+
+@pytest.mark.slow
 def test_servers_are_replaced_under_load_and_no_request_fails(site, tools):
     first, done, ports = site.serve(), Event(), set()
     site.call_from_another_region(tools)

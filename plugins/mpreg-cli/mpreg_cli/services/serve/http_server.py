@@ -5,6 +5,7 @@ connections in its backlog, and only then send SIGTERM. Most servers finish the 
 model server abandons them, so with a drain timeout the signal also waits until the server's connections have ended.
 """
 
+import os
 import re
 import signal
 import socket
@@ -12,6 +13,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
+from pathlib import Path
 
 import anyio
 from anyio.abc import Process, TaskGroup
@@ -54,6 +56,8 @@ EXIT_S = 60.0
 """Time that systemd is asked to leave the server after the drain."""
 
 LOOPBACK = ("127.0.0.1", "::1")
+_BINDS = re.compile(r"(?:^|\s)(?:-b|--bind)")
+_CONFIG = re.compile(r"\s(?:-c\s*|--config[=\s])(?:file:)?(\S+\.py)\b")
 STOPPING = (signal.SIGINT, signal.SIGTERM)
 FORWARDED = (
     signal.SIGHUP,
@@ -120,7 +124,7 @@ class HttpServer:
                 raise ExistsError(f"{address} is in use: stop that server, or choose another --port")
         ignored = [signal.SIGHUP] if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else []
         with anyio.open_signal_receiver(*STOPPING, *FORWARDED) as signals, closing(NotifyRelay()) as relay:
-            env = {"MPREG_HUBS": ",".join(self.hubs), **relay.env, "PORT": str(self.port)}
+            env = {"MPREG_HUBS": ",".join(self.hubs), **relay.env, "PORT": str(self.port), **self._gunicorn_env()}
             async with supervised(self.program, env, ignored) as child:
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(self._handle_signals, signals, child, tasks)
@@ -141,6 +145,17 @@ class HttpServer:
             return DONE
         say(f"mpreg: {clean(self.program[0])} {f'was killed by signal {-code}' if code < 0 else f'exited with {code}'}")
         return 128 - code if code < 0 else code
+
+    def _gunicorn_env(self) -> dict[str, str]:
+        """gunicorn listens on loopback, but on all addresses if it sees `PORT`. Its own `--bind` overrides this one.
+
+        The variable would override the `bind` of its configuration file, so it is not set beside one.
+        """
+        given = os.environ.get("GUNICORN_CMD_ARGS", "")
+        if _BINDS.search(given) or _configures_bind(" ".join((given, *self.program))):
+            return {}
+        host = next(filter(is_assigned, addresses_of(self.host) if self.host else ()), LOOPBACK[0])
+        return {"GUNICORN_CMD_ARGS": f"{given} --bind={Endpoint(host, self.port)}".lstrip()}
 
     async def _handle_signals(self, signals: AsyncIterator[signal.Signals], child: Process, tasks: TaskGroup) -> None:
         async for number in signals:
@@ -210,7 +225,7 @@ class HttpServer:
             if state != reported and anyio.current_time() > report_at:
                 reported = state
                 why = response and response.described(with_body=self.is_model_server)
-                say(clean(f"mpreg: waiting for {awaited}; {why or 'check the address that it binds'}"))
+                say(clean(f"mpreg: waiting for {awaited}; {why or 'check the address that it binds, and --host'}"))
 
     async def _awaited(self, address: Endpoint) -> tuple[str, Response]:
         """Return what a server has yet to do, or nothing, and its last response."""
@@ -309,3 +324,11 @@ def _describe(instance: Cluster, wanted: Cluster) -> str:
         return f"serving {what} at {instance.hub} from {instance.endpoints[0]}; Ctrl-C to stop"
     reasons = "; ".join(check.output or check.notes for check in instance.checks if check.status != "healthy")
     return f"mpreg: {instance.hub} finds {instance.endpoints[0]} {instance.status}: {reasons:.200}"
+
+
+def _configures_bind(words: str) -> bool:
+    """True if the configuration file of gunicorn with these arguments sets `bind`."""
+    named = _CONFIG.search(words)
+    with suppress(OSError):
+        return bool(re.search(rb"(?m)^\s*bind\s*=", Path(named[1] if named else "gunicorn.conf.py").read_bytes()))
+    return False
