@@ -23,6 +23,7 @@ from mpreg_core.api.clusters import ClusterStatus as ClusterStatus
 from mpreg_core.api.clusters import Coordinates as Coordinates
 from mpreg_core.api.clusters import HealthCheck as HealthCheck
 from mpreg_core.api.clusters import ProxyOptions as ProxyOptions
+from mpreg_core.api.clusters import Registrant as Registrant
 from mpreg_core.api.headers import NO_HEADERS as NO_HEADERS
 from mpreg_core.api.headers import HeaderBlock as HeaderBlock
 from mpreg_core.api.headers import decode_headers as decode_headers
@@ -47,6 +48,7 @@ from mpreg_core.api.messages import Message as Message
 from mpreg_core.api.messages import Reply as Reply
 from mpreg_core.api.messages import Request as Request
 from mpreg_core.api.messages import Response as Response
+from mpreg_core.api.models import DEFAULT_MODEL_TAG as DEFAULT_MODEL_TAG
 from mpreg_core.api.models import MODEL_SCHEMES as MODEL_SCHEMES
 from mpreg_core.api.models import model_tag as model_tag
 from mpreg_core.api.models import models_in as models_in

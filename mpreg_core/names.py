@@ -77,6 +77,12 @@ def is_address(host: str) -> bool:
     return True
 
 
+@lru_cache(maxsize=1024)
+def is_loopback(host: str) -> bool:
+    """True for `localhost` and for a loopback address. Traffic with such a host stays on this machine."""
+    return ip_address(host.partition("%")[0]).is_loopback if is_address(host) else host == "localhost"
+
+
 class Endpoint(NamedTuple):
     """A host name or address, and a port."""
 

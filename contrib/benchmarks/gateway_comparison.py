@@ -163,8 +163,8 @@ def main() -> None:
         downloads = {"Traefik": download(TRAEFIK, [traefik]), "mpreg": download(GATEWAY, [hub])}
 
         about = {"id": "edge", "hub_tier": "regional", "region": "us", "parent_hub": "hub"}
-        federation, hubs = {"seeds": [f"{HOST}:{HUB_MEMBERSHIP}"]}, {"application_networks": ["192.0.2.0/24"]}
-        with running(mpreg(directory, about, RELAYING, {}, federation=federation, hubs=hubs), set(others)) as edge:
+        federation = {"seeds": [f"{HOST}:{HUB_MEMBERSHIP}"]}
+        with running(mpreg(directory, about, RELAYING, {}, federation=federation), set(others)) as edge:
             wait_for(RELAYING)
             downloads["mpreg, through a hub"] = download(RELAYING, [hub, edge])
             for _ in range(args.runs):

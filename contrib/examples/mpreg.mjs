@@ -2,6 +2,8 @@
 // After a failure, it takes the next node.
 const nodes = process.argv.length > 2 ? process.argv.slice(2) : ["http://127.0.0.1:8080"];
 const headers = process.env.MPREG_TOKEN ? { authorization: `Bearer ${process.env.MPREG_TOKEN}` } : {};
+const exposed = nodes.find((node) => !/^(https:|http:\/\/(localhost|127\.[\d.]+|\[::1\])(:|$))/.test(node));
+if (headers.authorization && exposed) throw new Error(`expected https:// for a token to another machine, got ${exposed}`);
 let current = 0;
 
 export const sleep = (seconds) => new Promise((resolve) => setTimeout(resolve, Math.max(0, seconds) * 1000));

@@ -98,7 +98,7 @@ ADVICE = {
     "invalid": "Correct the argument that the message names.",
     "unavailable": "Retry at another node, or later.",
     "storage": "Check the disk of `node.data_dir`: free space, permissions and health.",
-    "forbidden_origin": "A page of another site may not change the node. Call it from a program.",
+    "forbidden_origin": "A page of another site may not call. List it in `plugins.options.admin-http.allowed_origins`.",
     "method_not_allowed": "Use a method that the header `allow` names.",
     "body_timeout": "Send the whole body without pauses.",
     "wrong_host": "Call the node by `localhost`, by its id or by its address. Add the name of a reverse proxy to "

@@ -6,7 +6,7 @@ from typing import Literal, get_args
 
 from msgspec import Struct, structs
 
-from mpreg_core.api.clusters import Coordinates, HealthCheck
+from mpreg_core.api.clusters import Coordinates, HealthCheck, Registrant
 
 InstanceKind = Literal["node", "client", "application"]
 """The kind of an instance: a handler of an embedded node, a connected client, or a registered application."""
@@ -87,6 +87,7 @@ class Instance(Struct, frozen=True, kw_only=True):
       available.
     - `distance_km`, `rtt_ms`: from the queried node, if known. The round trip is the sum of the hops that lead there.
     - `load`: that of an application's heartbeat. `reported_load` has the numbers of a program's `report_load`.
+    - `registrant`: who has registered an application. None if that is not known, as for a lost one.
     """
 
     service: str
@@ -113,6 +114,7 @@ class Instance(Struct, frozen=True, kw_only=True):
     owner: str = ""
     checks: tuple[HealthCheck, ...] = ()
     reported_load: dict[str, float] = {}
+    registrant: Registrant | None = None
 
     @property
     def is_available(self) -> bool:

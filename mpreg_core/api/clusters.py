@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING, Annotated, Literal, get_args
 from msgspec import Meta, Struct
 from msgspec.structs import force_setattr, replace
 
+from mpreg_core.api.credentials import redacted_address
+
 
 class Coordinates(Struct, frozen=True, forbid_unknown_fields=True):
     """A latitude and a longitude, in degrees."""
@@ -26,6 +28,9 @@ MAINTENANCE = "mpreg.maintenance"
 NODE_FAILED = "mpreg.node"
 """The id of the check that a hub adds to an instance whose owner has failed."""
 
+RAW_TUNNELS = "raw-tunnels"
+"""With this tag set to `true`, an instance takes tunnels that the gateway cannot read, even with authentication."""
+
 NODE_SERVICE = "mpreg-node"
 """The checks of a registration of this service count for all registrations of its owner."""
 
@@ -38,6 +43,7 @@ class HealthCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
       TLS, passes once that model server has loaded, and gives the instance a tag for each model that it lists.
     - `ttl`: without an `address`, heartbeats set the status. It is unhealthy after so many seconds without one.
     - `method`, `headers`, `body`, `follow_redirects`: the HTTP request. Listings hide `headers` and `body`.
+    - `stays_at_address`: a redirect to another host or port is unhealthy. That always holds for a team's instance.
     - `tls_skip_verify`, `tls_server_name`: accept any certificate, or expect one for this name.
     - `successes_before_healthy`, `failures_before_degraded`, `failures_before_unhealthy`: the results in a row that
       change the status. None: failures do not make it degraded.
@@ -57,6 +63,7 @@ class HealthCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
     headers: tuple[tuple[str, str], ...] = ()
     body: str = ""
     follow_redirects: bool = True
+    stays_at_address: bool = False
     tls_skip_verify: bool = False
     tls_server_name: str = ""
     successes_before_healthy: int = 1
@@ -72,8 +79,10 @@ class HealthCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return replace(self, status=None, output="")
 
     def redacted(self) -> HealthCheck:
-        """Return it without the headers and the body, which may hold credentials."""
-        return replace(self, headers=(), body="") if self.headers or self.body else self
+        """Return it without what may hold credentials: the headers, the body, and those parts of its address."""
+        address = redacted_address(self.address)
+        is_plain = address == self.address and not (self.headers or self.body)
+        return self if is_plain else replace(self, address=address, headers=(), body="")
 
 
 class ProxyOptions(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -90,10 +99,21 @@ class ProxyOptions(Struct, frozen=True, kw_only=True, omit_defaults=True):
     busy_on_503: bool = False
 
 
+class Registrant(Struct, frozen=True, omit_defaults=True):
+    """Who has registered an instance: a team with these `roles`, or without any an operator.
+
+    `since_ms` is when a team's instance last got a further address or model. Of two teams, the earlier one keeps it.
+    """
+
+    roles: tuple[str, ...] = ()
+    since_ms: int = 0
+
+
 class Cluster(Struct, frozen=True, kw_only=True):
     """An instance that is registered with a hub.
 
-    - `endpoints`: URLs that take a request as a POST, if the instance is no member of the federation.
+    - `endpoints`: URLs that take a request as a POST, if the instance is no member of the federation. Listings hide
+      their users, passwords and query values, and those of checks.
     - `capacity`: its weight in load balancing. It limits nothing.
     - `concurrency`: the most requests that its hub sends at once, to each endpoint for each service. None: the limit
       adapts. At the gateway, a request counts until the head of its response.
@@ -109,6 +129,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
     - `checks`: further health checks. `status` is no better than the worst of them.
     - `reported`: the status that it would have without `checks`, while they make it worse. The registry sets it.
     - `proxy`: how the HTTP gateway treats it. None: as the gateway's own options say.
+    - `registrant`: the team that has registered it, or None for an operator. The registry sets it.
     """
 
     id: str
@@ -133,6 +154,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
     reported: ClusterStatus | None = None
     streams: int | None = None
     proxy: ProxyOptions | None = None
+    registrant: Registrant | None = None
 
     if TYPE_CHECKING:  # any sequences will do
 
@@ -161,6 +183,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
             reported: ClusterStatus | None = None,
             streams: int | None = None,
             proxy: ProxyOptions | None = None,
+            registrant: Registrant | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -168,6 +191,11 @@ class Cluster(Struct, frozen=True, kw_only=True):
             given = getattr(self, name)
             if isinstance(given, list):
                 force_setattr(self, name, tuple(given))
+
+    def redacted(self) -> Cluster:
+        """Return it as listings show it, without what may hold credentials."""
+        endpoints, checks = tuple(map(redacted_address, self.endpoints)), tuple(it.redacted() for it in self.checks)
+        return replace(self, endpoints=endpoints, check=redacted_address(self.check), checks=checks)
 
 
 class Candidate(Struct, frozen=True):

@@ -10,6 +10,9 @@ from mpreg_core.limits import TAG_BYTES_MAX
 MODEL, HASHED_MODEL = "mpreg.model/", "mpreg.model#"
 """The starts of those tags. A name that is too long for a request's tag has a second one with its hash."""
 
+DEFAULT_MODEL_TAG = ":latest"
+"""A request for the model `NAME` also finds Ollama's `NAME:latest`."""
+
 MODEL_SCHEMES = {"mpreg-openai": "http", "mpreg-openais": "https"}
 """The schemes of that check, each with that of its requests."""
 

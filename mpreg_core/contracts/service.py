@@ -47,6 +47,7 @@ class ServiceContext:
     - `authenticator`: it checks tokens. None if callers need no token.
     - `tls`: the node's certificates. None if it does not encrypt.
     - `dual_stack`: no `network.listen_host` is configured, so `0.0.0.0` stands for the IPv6 addresses, too.
+    - `takes_plain_callers`: callers on other machines may do without TLS. If not, take none of their tokens without it.
     """
 
     node: NodeApi
@@ -57,6 +58,7 @@ class ServiceContext:
     authenticator: Authenticator | None = None
     tls: Tls | None = None
     dual_stack: bool = False
+    takes_plain_callers: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

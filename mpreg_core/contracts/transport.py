@@ -175,7 +175,8 @@ class Tls(Protocol):
     needs only `to_node` and `from_peer` of `mpreg_core.sockets`, which do all this.
 
     - `optional`: nodes may also connect without TLS, because not all of them have their keys or certificates yet.
-    - `plain_clients`: clients may connect without TLS, on the routing plane.
+    - `plain_clients`: clients on other machines may connect without TLS, on the routing plane. Those on loopback
+      always may.
     """
 
     optional: bool

@@ -7,7 +7,7 @@ from mpreg_core.sockets.errors import certificate_trouble, evidence_of, evidence
 from mpreg_core.sockets.forks import not_inherited
 from mpreg_core.sockets.keepalive import DropDetector, bound_retransmission, keep_alive, tcp_state
 from mpreg_core.sockets.multiplexer import Multiplexer
-from mpreg_core.sockets.peers import HANDSHAKE, certificate_of, from_peer, to_node
+from mpreg_core.sockets.peers import HANDSHAKE, begins_handshake, certificate_of, from_peer, to_node
 from mpreg_core.sockets.pem_files import check_pem_sizes
 from mpreg_core.sockets.quotas import connections_max, network_of
 from mpreg_core.sockets.readiness import Readiness, end_of_turn, from_any_thread, running_asyncio_loop, send_all
@@ -26,6 +26,7 @@ __all__ = [
     "SockAddr",
     "Subflow",
     "Writer",
+    "begins_handshake",
     "bound_retransmission",
     "certificate_of",
     "certificate_trouble",

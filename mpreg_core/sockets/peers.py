@@ -10,7 +10,7 @@ from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.transport import Tls
 from mpreg_core.errors import ForbiddenError
 from mpreg_core.ids import Plane
-from mpreg_core.names import Endpoint
+from mpreg_core.names import Endpoint, is_loopback
 from mpreg_core.sockets.dialer import dial
 from mpreg_core.sockets.secure import secure
 
@@ -39,15 +39,20 @@ async def from_peer(accepted: socket.socket, tls: Tls, plane: Plane) -> tuple[so
 
     Takes the socket over. Raises `OSError`, and `ForbiddenError` if the peer may not connect.
     """
-    if tls.optional or (tls.plain_clients and plane == "routing"):
-        try:
-            await anyio.wait_readable(accepted)
-            if accepted.recv(1, socket.MSG_PEEK) != HANDSHAKE:
-                return accepted, None
-        except BaseException:
-            accepted.close()
-            raise
+    try:
+        takes_client = plane == "routing" and (tls.plain_clients or is_loopback(accepted.getpeername()[0]))
+        if (tls.optional or takes_client) and not await begins_handshake(accepted):
+            return accepted, None
+    except BaseException:
+        accepted.close()
+        raise
     return await _secured(accepted, tls, plane)
+
+
+async def begins_handshake(accepted: socket.socket) -> bool:
+    """Wait for the first byte of a connection, and return True if it is that of TLS. It stays unread."""
+    await anyio.wait_readable(accepted)
+    return accepted.recv(1, socket.MSG_PEEK) == HANDSHAKE
 
 
 def certificate_of(secured: SSLSocket | SSLObject) -> Mapping[str, object] | None:

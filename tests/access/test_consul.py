@@ -1,6 +1,7 @@
 """Each route of Consul's API has a rule. Reads show only granted services, and a refused write changes nothing."""
 
 from contextlib import asynccontextmanager
+from itertools import count
 from random import Random
 from urllib.parse import quote
 
@@ -114,7 +115,10 @@ async def test_each_route_has_a_rule_and_keeps_it(agent, monkeypatch):
 
 
 async def test_no_id_check_or_node_leads_to_another_teams_service(agent):
-    blog, far_blog = {"ID": "b1", "Name": "blog"}, {**FAR, "Service": {"ID": "b2", "Service": "blog"}}
+    blog, far_blog = (
+        {"ID": "b1", "Name": "blog", "Port": 81},
+        {**FAR, "Service": {"ID": "b2", "Service": "blog", "Port": 81}},
+    )
     async with agent(ROLES) as it:
         for name in ("native.g", "native.far"):
             await it.api.register(Cluster(id=name, services=["pay"]))
@@ -161,13 +165,14 @@ async def test_the_header_does_not_tell_what_a_hidden_service_has(agent):
 async def test_consuls_api_agrees_with_the_model(agent, seed):
     rng = Random(seed)
     roles, names, seen = draw_roles(rng, 5), {"p1": "pay", "p2": "pay", "consul": "consul"}, set()
+    ports = count(1024)
     async with agent(roles) as it:
         for _ in range(80):
             role, name, service_id = rng.choice([*roles]), draw_name(rng, "serve"), f"s{rng.randrange(40)}"
             if not name.strip(".") or name.startswith(("mpreg.", "body")):
                 continue
             may = all(allows(roles[role], "serve", stored_name(each)) for each in (name, names.get(service_id, name)))
-            service = {"ID": service_id, "Name": name}
+            service = {"ID": service_id, "Name": name, "Port": next(ports)}
             assert await it.put(role, "agent/service/register", service) == (200 if may else 403), (roles[role], name)
             assert may or await it.put("operator", "agent/service/register", service) == 200
             names[service_id] = name

@@ -1,14 +1,14 @@
 """Each way through the gateway needs `call` for the service that it reaches, and carries the verified caller."""
 
 import re
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from random import Random
 
 import anyio
 import pytest
-from gateway_sites import ELSEWHERE, site
+from gateway_sites import site
 from grant_model import EVERYTHING, allows, draw_name, draw_roles
-from http_peers import connected
+from http_peers import BROKEN, Application, connected
 from node_roles import all_but, change_roles, security, token
 from real_nodes import node, plugins, port_of, until
 from seeds import seeds
@@ -55,7 +55,7 @@ def teams(site):
                 it.hub = await it.node("g", "global", "eu", gateway=gateway, security=security(roles))
             else:
                 it.hub = await it.node("g", "global", "eu")
-                await it.node("us", "regional", "us", it.hub, gateway, hubs=ELSEWHERE, security=security(roles))
+                await it.node("us", "regional", "us", it.hub, gateway, security=security(roles))
             it.app = await it.application("pay-1", it.hub, "pay")
             it.by = lambda *who: f"Proxy-Authorization: Bearer {token(it.gateway, *who)}\r\n"
             yield it
@@ -172,8 +172,8 @@ async def test_the_application_gets_the_verified_caller_also_behind_a_trusted_pr
         for line in (b"PURGE /", b"\x1cGET\xa0/", b"PUT\xa0/\xa0HTTP/1.1"):
             lenient = await opened(it, "a tunnel", "blog")
             await lenient.send(line + b"\r\nX-Mpreg-Subject: admin\r\n\r\n")
-            with pytest.raises(anyio.BrokenResourceError):
-                await lenient.stream.receive()
+            assert (await lenient.read()).status in (400, 403)
+        assert len(it.app.requests) == 2
 
 
 @pytest.mark.slow
@@ -232,9 +232,32 @@ async def test_half_of_the_preface_of_http2_hides_no_request(teams, waits):
     half, hidden = b"PRI * HTTP/2.0\r\n\r\n", f"GET / HTTP/1.1\r\nHost: pay\r\n{FORGED}\r\n".encode()
     async with teams("own", {"blog": {"call": ["pay"]}}) as it:
         tunnel = await opened(it, "a tunnel", "blog")
-        if waits:
-            await tunnel.send(half)
-            assert (await tunnel.read()).status == 200  # h11 takes it for a request
-        await tunnel.send(hidden if waits else half + hidden)
-        assert await tunnel.is_closed()
-        assert not any(map(caller_of, it.app.requests))
+        await tunnel.send(half if waits else half + hidden)
+        assert ((await tunnel.read()).status, await tunnel.is_closed(), it.app.requests) == (403, True, [])
+
+
+@pytest.mark.slow
+@PATHS
+@pytest.mark.parametrize("start", [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\x16\x03\x01hello"])
+async def test_a_tunnel_carries_unread_bytes_only_to_an_instance_that_allows_it(teams, path, start, monkeypatch):
+    arrived = []
+
+    async def note(app, stream):
+        async with stream:
+            with suppress(*BROKEN):
+                arrived.append((app.name, await stream.receive()))
+
+    monkeypatch.setattr(Application, "on_connection", note)
+    async with teams(path, {"all": EVERYTHING}) as it:
+        await it.application("raw-1", it.hub, "raw", tags={"raw-tunnels": "true"})
+        upgrade = f"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n{it.by('all')}"
+        assert (await it.ask("pay", fields=upgrade)).status == 403
+        for service in ("pay", "raw"):
+            client = await it.client()
+            assert await begin(client, "a tunnel", service, it.by("all")) == 200
+            await client.send(start)
+            if service == "pay":
+                refusal = await client.read()
+                assert (refusal.status, b"raw-tunnels=true" in refusal.body) == (403, True)
+        await until(lambda: arrived)
+        assert arrived == [("raw-1", start)]

@@ -41,7 +41,7 @@ def post(port, service, body=b"x"):
         return response.status, response.read()
 
 
-@pytest.mark.parametrize("networks", [[], ["192.0.2.0/24"]], ids=["direct", "hubs"])
+@pytest.mark.parametrize("networks", [[], ["192.0.2.0/24"]], ids=["any network", "other networks"])
 @pytest.mark.parametrize("age", AGES)
 def test_both_gateways_share_an_instance_at_a_hub_of_either_age(tmp_path, release, age, networks):
     installed = {"old": release, "new": HEAD}

@@ -114,6 +114,7 @@ async def test_the_security_section_starts_a_node_that_asks_for_tokens(stage, fi
     for source, name in ((cert, "cert.pem"), (key, "key.pem"), (files.ca, "ca.pem")):
         shutil.copy(source, stage.root / "path/to" / name)
     own = {"node": {"id": "secured", "hub_tier": "global"}, "network": {"listen_host": stage.spare}}
+    own["federation"] = {"peers": {}}  # it is a federation of its own
     file = stage.write("security.yaml", text("Security Configuration"), **own)
     async with ProductionNode(ProductionConfig(config_path=str(file))) as node, httpx2.AsyncClient() as client:
         assert (await client.get(f"http://{stage.spare}:8080/api/status")).status_code == 401

@@ -12,11 +12,13 @@ from statistics import mean
 import anyio
 import msgspec
 import pytest
+import yaml
 from anyio import to_thread
 
 from mpreg_client import Client
 from mpreg_node.crdt.registers import LWWRegister, Register
 from mpreg_node.crdt.version import Version, encode
+from mpreg_node.security.jwt import Tokens
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300), pytest.mark.slow]
 
@@ -206,3 +208,36 @@ async def test_how_long_a_backup_takes_and_how_much_it_slows_requests(federation
                 slower.append(1 - await rate(client, lambda: "backup" in took) / quiet)
     print(f"\n100,000 keys: restored in {took['restore']:.1f} s, copied in {took['backup']:.1f} s")
     print(f"a backup slows requests by {mean(slower):.0%}: {' '.join(f'{each:.0%}' for each in slower)}")
+
+
+def test_a_restore_after_the_loss_of_all_disks_brings_back_revocations_and_roles_but_no_secret(tools, tmp_path):
+    config = {
+        "node": {"id": "hub", "hub_tier": "global", "data_dir": str(tmp_path / "data")},
+        "network": {"listen_host": "127.0.0.1"},
+        "security": {"authentication": {"secret_key": (secret := "s3" * 20)}},
+    }
+    hub, copy = tools.node(tmp_path, config, ports=tools.free_ports()), tmp_path / "copy"
+    (tmp_path / "roles.yaml").write_text("security: {authorization: {roles: {blog: {read: [blog/]}}}}\n")
+
+    def mpreg(*words, subject="root", role="admin"):
+        token = Tokens("mpreg", secret=secret).issue(subject, role, int(time.time()), 600)
+        return tools.mpreg(*words, env={"MPREG_API": hub.address("listen_port"), "MPREG_TOKEN": token})
+
+    def refusals():
+        return [mpreg("state", "get", "blog/k", subject=who, role="blog")[2] for who in ("ann", "bob")]
+
+    tools.until(lambda: hub.answers("/readyz"), 40, f"{hub.start().id} is ready")
+    for line in ("state put blog/k 1", "security revoke --subject ann", f"security set-roles {tmp_path}/roles.yaml"):
+        assert (done := mpreg(*line.split()))[0] == 0, done
+    assert mpreg("security", "rotate-token-secret", tmp_path / "secrets.yaml", "--overlap", "1h")[0] == 0
+    assert mpreg("backup", copy)[0] == 0
+    rotated = yaml.safe_load((tmp_path / "secrets.yaml").read_text())["security"]["authentication"]["secret_key"]
+    assert [it for it in (secret, rotated) if it in copy.read_text()] == []
+
+    hub.kill()
+    shutil.rmtree(tmp_path / "data")
+    tools.until(lambda: hub.answers("/readyz"), 40, f"{hub.start().id} is ready")
+    code, _, said = mpreg("restore", copy, "--yes")
+    assert (code, "revocations and roles from after" in said) == (0, True), said
+    ann, bob = refusals()
+    assert ("revoked" in ann, bob) == (True, "")

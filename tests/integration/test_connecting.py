@@ -121,7 +121,7 @@ def test_a_new_certificate_is_used_once_its_key_is_there(url, files, put):
 
 def test_a_stream_outlives_its_first_token(url, tools, tmp_path, monkeypatch):
     def rotate(ends):
-        claims = {"iss": "mpreg-federation", "sub": "web", "role": "viewer", "exp": ends - LEEWAY_S}
+        claims = {"iss": "mpreg-federation", "aud": "mpreg", "sub": "web", "role": "viewer", "exp": ends - LEEWAY_S}
         Path("token").write_text(jwt.encode({"alg": "HS256"}, claims, jwk.OctKey.import_key(SECRET)))
 
     def arrives(text):

@@ -22,7 +22,7 @@ PRIVATE = "10.88.0.1"
 """An address of the hub's host to which the gateway's host has no route."""
 
 
-def test_an_instance_is_reached_directly_if_there_is_a_route_and_else_through_the_hubs(tools, tmp_path):
+def test_an_instance_at_another_hub_is_reached_through_that_hub_whatever_its_address(tools, tmp_path):
     files = tmp_path / "files"
     files.mkdir()
     (files / "index.html").write_text("<h1>hello</h1>")
@@ -51,7 +51,6 @@ def test_an_instance_is_reached_directly_if_there_is_a_route_and_else_through_th
 
         with running(tmp_path, *on_hub, sys.executable, "-m", "http.server", "-d", files, "9000"):
             tools.until(lambda: hub.answers() and edge.answers("/readyz"), 60, "both nodes serve")
-            # If the server began to listen between a direct attempt and the hub's, the gateway would keep relaying.
             direct = f"http://{hosts.address('hub')}:9000"
             tools.until(lambda: curl("--noproxy", "*", direct), 60, "the file server listens")
             # The gateway's host has an address 127.0.0.1, too, where the instance is not.
@@ -64,6 +63,6 @@ def test_an_instance_is_reached_directly_if_there_is_a_route_and_else_through_th
                 assert b"Content-Length: 5000000\r\n" in curl("--head", f"{url}/large")
                 assert b"File not found" in curl(f"{url}/missing")
                 assert curl("-i", "-z", "Jan 1 2099", f"{url}/large").startswith(b"HTTP/1.1 304")
-            tools.until(lambda: (relayed("direct"), relayed("hubs")) == (5, 10), 30, "each path is counted")
+            tools.until(lambda: (relayed("direct"), relayed("hubs")) == (0, 15), 30, "each path is counted")
             assert json.loads(curl("http://nothing.service.mpreg"))["error"]["code"] == "no_route"
             assert edge.get("/health")["checks"]["gateway"]["status"] == "healthy"

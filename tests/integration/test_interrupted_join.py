@@ -29,9 +29,9 @@ def test_a_join_that_is_killed_ever_later_is_repeated_with_its_token(tmp_path, o
     if is_prepared:
         (tmp_path / "hosts/new").mkdir(parents=True)
     operator.init()
-    operator.deploy("us-global")
+    operator.deploy("us-global", "eu-global")
     try:
-        operator.start("us-global")
+        operator.start("us-global", "eu-global")
         line = operator.mpreg("invite --region eu --hub-tier regional").stdout.removeprefix("mpreg ")
         line += f" --host {operator.address['us-global']}00 --out hosts/new"
         for step in count(1):

@@ -47,7 +47,7 @@ def is_listening(port):
 def proxy(module_tools, tmp_path_factory):
     directory, ports, (secure, plain) = tmp_path_factory.mktemp("nginx"), module_tools.free_ports(), free_ports(2)
     shipped = (DEPLOY / "nginx" / "mpreg.conf").read_text()
-    options = {"allowed_hosts": [PUBLIC], "path_prefix": "/mpreg"}
+    options = {"allowed_hosts": [PUBLIC], "path_prefix": "/mpreg", "proxy_authenticates": True}
     config = {"node": {"id": "hub", "hub_tier": "global"}, "plugins": {"options": {"admin-http": options}}}
     node = module_tools.node(directory, config, ports=ports).start()
 

@@ -110,7 +110,7 @@ class Site:
 
 
 def token(seconds, role="operator"):
-    return Tokens("mpreg-federation", secret=SECRET).issue("gpu", role, int(time.time()), seconds)
+    return Tokens("mpreg", secret=SECRET).issue("gpu", role, int(time.time()), seconds)
 
 
 @pytest.fixture

@@ -9,8 +9,6 @@ from real_nodes import until
 
 from mpreg_core import Cluster
 
-ELSEWHERE = {"application_networks": ["192.0.2.0/24"]}
-
 
 class Site:
     """The nodes and applications of a test. `gateway` is the node with the port, and `hub` the one of `app`."""
@@ -57,8 +55,8 @@ class Site:
 
 @pytest.fixture
 def site(node):
-    """`async with site(path)` has one application: at the gateway's `own` hub, at another one that it may reach
-    (`direct`), or reach only through the `hubs`. Without a path, it has nothing.
+    """`async with site(path)` has one application: at the gateway's `own` hub, or at another one, which it reaches
+    through the `hubs`. Without a path, it has nothing.
     """
 
     @asynccontextmanager
@@ -71,8 +69,7 @@ def site(node):
                         it.hub = await it.node("g", "global", "eu", gateway=gateway or {}, **sections)
                     elif path is not None:
                         it.hub = await it.node("g", "global", "eu", **sections)
-                        hubs = ELSEWHERE if path == "hubs" else {}
-                        await it.node("us", "regional", "us", above=it.hub, gateway=gateway or {}, hubs=hubs)
+                        await it.node("us", "regional", "us", above=it.hub, gateway=gateway or {})
                     if path is not None:
                         it.app = await it.application("web-1", it.hub, proxy=proxy)
                     yield it

@@ -74,6 +74,7 @@ EXAMPLES: dict[str, list[Any]] = {
     "transport:nats.prefix": ["x" * 64],
     f"{OPTIONS}.admin-http.audit_file": ["${FOLDER}/audit.jsonl"],
     f"{OPTIONS}.admin-http.allowed_hosts": [["proxy.test:8443"]],
+    f"{OPTIONS}.admin-http.allowed_origins": [["https://shop.test"], ["*"]],
     f"{OPTIONS}.admin-http.path_prefix": ["/mpreg", "/"],
     f"{OPTIONS}.backup.directory": ["${FOLDER}/backups"],
     f"{OPTIONS}.consul.host": ["127.0.0.1"],
@@ -132,6 +133,7 @@ NEEDS: dict[str, dict[str, Any]] = {
     "monitoring.tracing.": {"monitoring.tracing.enabled": True, "monitoring.tracing.endpoint": "${COLLECTOR}"},
     f"{AUTHN}.keys_refresh_interval": {f"{AUTHN}.keys_url": "${ISSUER}/keys"},
     f"{AUTHZ}.listed_roles_only": {f"{AUTHZ}.admin_roles": ["root"]},
+    f"{OPTIONS}.admin-http.allowed_hosts": {f"{AUTHN}.method": "jwt"},
     AUTHZ: {f"{AUTHZ}.rbac_enabled": True, f"{AUTHN}.method": "jwt"},
     AUTHN: {f"{AUTHN}.method": "jwt"},
     "transport:nats": {"security.tls_enabled": False},  # it has keys and tokens, but takes no certificates of nodes

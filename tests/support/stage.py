@@ -141,7 +141,7 @@ class Stage:
     def write(self, file: str, text: str, **sections: dict[str, Any]) -> Path:
         """Write a configuration, and where the hosts are. `sections` are laid over it."""
         config = yaml.safe_load(self.here(text))
-        peers = {name: host for name, host in self.hosts.items() if name != LOCAL[2]}  # that hub never runs
+        peers = {name: host for name, host in self.hosts.items() if name not in LOCAL[1:]}  # no node's parent
         sections["federation"] = {"peers": peers, **sections.get("federation", {})}
         for name, keys in sections.items():
             config[name] = {**config.get(name, {}), **keys}

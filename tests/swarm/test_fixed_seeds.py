@@ -11,7 +11,7 @@ pytestmark = pytest.mark.timeout(300)
 
 FIXED = (21, 20, *range(22, 36))  # `make test` runs the first, which is quick
 
-APART = {"bindings", "bulk", "groups", "handlers", "interfaces", "security"}
+APART = {"bindings", "bulk", "claims", "groups", "handlers", "interfaces", "security"}
 SEEDS_APART = (7403, 7411, 7413)
 """These run each workload of `APART` alone. The other seeds here leave those out."""
 

@@ -41,6 +41,7 @@ from mpreg_gateway import proxy as gateway_proxy
 from mpreg_node import Access
 from mpreg_node.api.access.key_access import PrefixView
 from mpreg_node.api.access.service_access import ServiceAccess
+from mpreg_node.api.access.team_claims import TeamClaims
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.security.anti_entropy import AntiEntropy
 from mpreg_node.api.state.restored_keys import RestoredKeys
@@ -182,6 +183,7 @@ PLANTED = {
         (("groups",),),
     ),
     "no refusal": (Access, "require", lambda *_: None, "teams", (("teams",),)),
+    "no review of claims": (TeamClaims, "_lost_claims", lambda *_: [], "claims", (("claims",), "partition")),
     "stale names": (Responder, "on_change", lambda *_: None, "dns", (("dns",),)),
     "repeated post": (gateway_proxy, "IDEMPOTENT", {b"POST"}, "gateway", (("gateway",),)),
     "party counts twice": (barriers.Barrier, "_earlier_rounds", forgets_who_passed, "barriers", (("barriers",),)),

@@ -19,6 +19,7 @@ from mpreg_core import (
     MpregError,
     NodeId,
     Plane,
+    ProxyOptions,
     Request,
     StrategyFailed,
 )
@@ -32,7 +33,7 @@ LEAVE_S = 1.0
 WEBSITE = "dashboard"
 """The service as which the first hub's HTTP port is registered, so that DNS and the gateway have an answer."""
 
-OPTIONS = {"admin-http": {"allowed_hosts": [f"{WEBSITE}.service.mpreg"]}, "dns": {"port": 0}, "gateway": {"port": 0}}
+OPTIONS = {"dns": {"port": 0}, "gateway": {"port": 0}}
 
 logging.getLogger("mpreg").addHandler(logging.NullHandler())
 
@@ -94,7 +95,12 @@ class Fleet:
         await self._start_missing(self.shape.places)
         if "http" in self.served and (self.dig or self.curl):
             with suppress(MpregError):  # without the plugin `applications`, a hub takes no endpoints
-                website = Cluster(id=f"{WEBSITE}-1", services=[WEBSITE], endpoints=[f"http://{self.served['http']}/"])
+                website = Cluster(
+                    id=f"{WEBSITE}-1",
+                    services=[WEBSITE],
+                    endpoints=[f"http://{self.served['http']}/"],
+                    proxy=ProxyOptions(rewrite_host=True),
+                )
                 await self[FIRST].register(website)
 
     async def start_region(self, region: str) -> None:

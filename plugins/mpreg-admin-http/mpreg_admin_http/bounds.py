@@ -27,6 +27,9 @@ CONNECTIONS_MAX = 4096
 HEALTH_PATHS = frozenset(("/health", "/livez", "/readyz"))
 """Health checks. They wait for nothing, and run before other requests that arrived with them."""
 
+STOP_PATHS = frozenset(("/admin/drain", "/admin/shutdown"))
+"""Without authentication these carry no secret, so a script may call them without TLS."""
+
 
 def requests_max() -> int:
     """Return the limit of concurrent requests, event streams included. The other connections are for health checks."""

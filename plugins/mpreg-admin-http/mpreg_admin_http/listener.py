@@ -1,6 +1,6 @@
 """An HTTP port of another plugin, with the rules of the node's API: exposure, roles, audit log, bounds and TLS.
 
-The options `insecure`, `tls`, `audit_file` and `allowed_hosts` of `admin-http` apply to such a port, too.
+The options of `admin-http` apply to such a port too, except `path_prefix`.
 """
 
 import socket
@@ -18,8 +18,10 @@ from anyio.abc import TaskGroup
 from starlette.types import ASGIApp, Scope
 
 from mpreg_admin_http.asgi.audit import Audit
+from mpreg_admin_http.asgi.browser import Sites
 from mpreg_admin_http.asgi.call import bearer_token, certificate_of, headers_of
 from mpreg_admin_http.asgi.concurrency import ConcurrencyLimiter
+from mpreg_admin_http.asgi.encryption import Encryption
 from mpreg_admin_http.asgi.exposure import allowed_hosts, refuse_exposure, serves_anybody
 from mpreg_admin_http.asgi.guard import Guard, host_name
 from mpreg_admin_http.asgi.reverse_proxy import ReverseProxy
@@ -62,16 +64,23 @@ def check_http(plan: ServicePlan, name: str, host: str | None, port: int) -> Non
 class HttpPort:
     """A listening, non-blocking socket, and the rules for its server. `tasks` are cancelled when the port closes.
 
-    If `tls` is set, the server must encrypt. If `audit` is set, it must call `audit.note` for each request.
+    If `tls` is set, the server must offer it. It must refuse a request if `sites` has a refusal, and a plain one if
+    `encryption` has one. If `audit` is set, it must call `audit.note` for each request.
     `hosts` are the names by which clients may call a port on loopback, against DNS rebinding. None allows any.
     """
 
     socket: socket.socket
     endpoint: Endpoint
-    tls: Tls | None
+    encryption: Encryption
     audit: Audit | None
     tasks: TaskGroup
-    hosts: frozenset[str] | None = None
+    hosts: frozenset[str] | None
+    sites: Sites
+
+    @property
+    def tls(self) -> Tls | None:
+        """The node's certificate, for the connections that begin with a handshake."""
+        return self.encryption.tls
 
 
 @asynccontextmanager
@@ -92,7 +101,7 @@ async def http_port(context: ServiceContext, name: str, host: str | None, port: 
             async with anyio.create_task_group() as tasks:
                 if audit is not None:
                     tasks.start_soon(audit.run)
-                yield HttpPort(sock, bound, context.tls if options.tls else None, audit, tasks, hosts)
+                yield HttpPort(sock, bound, Encryption.of(context, options), audit, tasks, hosts, Sites(options))
                 tasks.cancel_scope.cancel()
         except Exception as group:
             error = only(group) or group
@@ -168,7 +177,7 @@ async def serving_http(
         }
         proxy = ReverseProxy(AdminHttpOptions(allowed_hosts=_options(context.config).allowed_hosts))
         app = make_app(HttpContext(context, listener, opened.tasks, name))
-        guard = Guard(app, opened.hosts, counted, opened.audit, proxy)
+        guard = Guard(app, opened.hosts, counted, opened.audit, proxy, opened.sites, opened.encryption)
         await opened.tasks.start(serve, guard, opened.socket, opened.tls, anyio.Event())
         yield opened.endpoint
 

@@ -12,10 +12,13 @@ from msgspec import structs
 
 from mpreg_admin_http.asgi.app import build_app
 from mpreg_admin_http.asgi.audit import Audit
+from mpreg_admin_http.asgi.browser import Sites
+from mpreg_admin_http.asgi.encryption import Encryption
 from mpreg_admin_http.asgi.exposure import SETTINGS, allowed_hosts, refuse_exposure, serves_anybody
 from mpreg_admin_http.asgi.guard import Guard
 from mpreg_admin_http.asgi.reverse_proxy import ReverseProxy
 from mpreg_admin_http.backend import Backend
+from mpreg_admin_http.bounds import HEALTH_PATHS, STOP_PATHS
 from mpreg_admin_http.metrics.metrics import MEASURED, NodeMetrics
 from mpreg_admin_http.metrics.page import metrics_routes
 from mpreg_admin_http.metrics.request_batches import Batch, RequestBatches
@@ -52,22 +55,24 @@ async def run(
                 if not reachable:
                     refuse_exposure(bound, SETTINGS[name])
                 listening[name] = sock, allowed_hosts(bound, endpoint.host, me)
-        tls = context.tls if options.tls else None
+        encryption = Encryption.of(context, options)
+        plain_paths = HEALTH_PATHS | STOP_PATHS if context.authenticator is None else HEALTH_PATHS
         audit = Audit(options.audit_file, me, Authentication(context)) if options.audit_file else None
         if audit is not None:
             sockets.callback(audit.flush)  # the last responses come while the servers stop
         metrics = NodeMetrics(context.node, context.plugins)
         async with anyio.create_task_group() as group:
             backend = Backend(context, group)
-            _serve_scrape_target(backend, bounds.get("metrics"), is_https=tls is not None)
+            _serve_scrape_target(
+                backend, bounds.get("metrics"), is_https=encryption.is_required and bool(encryption.tls)
+            )
             batches = RequestBatches(context.node, partial(_count, backend, metrics))
             tables = {"http": ROUTES, "metrics": metrics_routes(metrics, batches.flush)}
             try:
                 for name, (sock, hosts) in listening.items():
-                    guard = Guard(
-                        build_app(tables[name], backend), hosts, metrics.counted, audit, ReverseProxy(options)
-                    )
-                    await group.start(serve, guard, sock, tls, backend.stopping)
+                    app, proxy = build_app(tables[name], backend), ReverseProxy(options)
+                    guard = Guard(app, hosts, metrics.counted, audit, proxy, Sites(options), encryption, plain_paths)
+                    await group.start(serve, guard, sock, encryption.tls, backend.stopping)
                 if audit is not None:
                     group.start_soon(audit.run)
                     await group.start(audit.follow, context.node)

@@ -8,7 +8,7 @@ from contextlib import aclosing, suppress
 from http import HTTPStatus
 from http.client import responses
 from subprocess import DEVNULL, STDOUT
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import SplitResult, urljoin, urlsplit
 
 import anyio
 
@@ -83,12 +83,18 @@ async def _http(network: Network, check: HealthCheck) -> tuple[ClusterStatus, st
         after = urlsplit(address)
         if after.scheme not in ("http", "https") or not after.hostname:
             return "unhealthy", f"expected a redirect to an HTTP URL, got {location!r:.200}"
+        if check.stays_at_address and _origin(after) != _origin(before):
+            return "unhealthy", f"expected no redirect to another host or port, got one to {_origin(after):.200}"
         if after.netloc != before.netloc:
             dropped = ("host",) if after.hostname == before.hostname else OF_ONE_HOST
             headers = tuple(it for it in headers if it[0].lower() not in dropped)
         if not KEEPS_METHOD[connection.status]:
             method, content = "HEAD" if method == "HEAD" else "GET", b""
     return "unhealthy", f"stopped after {REQUESTS_MAX} redirects"
+
+
+def _origin(url: SplitResult) -> str:
+    return f"{url.scheme}://{url.netloc.rpartition('@')[2].lower()}"
 
 
 async def _result(check: HealthCheck, connection: Connection) -> tuple[ClusterStatus, str]:

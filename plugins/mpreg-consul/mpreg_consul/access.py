@@ -31,10 +31,11 @@ class Visibility:
 EVERYTHING = Visibility()
 
 
-async def authorize(listener: Listener, access: Access, record: Cluster) -> None:
-    """Raise `ForbiddenError` unless the caller may register this. The tags and the node's checks are not its own."""
+async def authorize(listener: Listener, access: Access, record: Cluster) -> Cluster:
+    """Return a record as the caller's. Raises `ForbiddenError`. The tags and the node's checks are not its own."""
     own = tuple(it for it in record.checks if not it.of_node)
-    await listener.authorize(access, structs.replace(record, tags={}, checks=own))
+    registrant = await listener.authorize(access, structs.replace(record, tags={}, checks=own))
+    return structs.replace(record, registrant=registrant)
 
 
 def require(access: Access, action: Action, record: Cluster) -> None:

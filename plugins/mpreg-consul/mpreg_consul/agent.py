@@ -23,6 +23,7 @@ from mpreg_core import (
     MpregError,
     NodeApi,
     NotFoundError,
+    Registrant,
 )
 from mpreg_node import Access, CatalogCache, Listener
 
@@ -38,6 +39,10 @@ async def refresh(catalog: CatalogCache, services: Iterable[str]) -> None:
     with anyio.move_on_after(VISIBLE_S):
         for service in dict.fromkeys(services):
             await catalog.refresh(service)
+
+
+def _registered_by(read: Callable[[], Cluster], registrant: Registrant | None) -> Cluster:
+    return structs.replace(read(), registrant=registrant)
 
 
 class Agent:
@@ -72,7 +77,7 @@ class Agent:
         """Register a service. One with its id keeps its other checks and its maintenance, unless `replaces_checks`."""
         record = registration.record_of(service.name, service, self._catalog.node_id)
         added = checks.checks_of_service(service)
-        await authorize(self._listener, access, record)
+        record = await authorize(self._listener, access, record)
         await self._change(lambda: record, added, lambda _: not replaces_checks, access)
         if replaces_checks:
             await self.service_maintenance(access, record.tags[ID], None)
@@ -93,7 +98,10 @@ class Agent:
         added = [checks.health_check(check, check.name)]
         read = partial(self.record, check.service_id) if check.service_id else self._node_record
         try:
-            require(access, "serve", read())
+            require(access, "serve", record := read())
+            if not access.has_role("operator"):  # the check may name another team's address
+                registrant = await self._listener.authorize(access, record.id)
+                read = partial(_registered_by, read, registrant)
             await self._change(read, added, access=access)
         except NotFoundError as error:  # py-consul raises nothing for a 404
             raise InvalidInputError(error.message, where="ServiceID") from None

@@ -157,12 +157,13 @@ class ExternalNodes:
         same = {it.id for it in after if it == held.get(it.id)}
         for record in (it for it in held.values() if it.id not in same):
             require(access, "serve", record)
-        changed = [it for it in after if it.id not in same]
-        for record in changed:
+        changed = []
+        for record in (it for it in after if it.id not in same):
             if NODE_SERVICE in record.services:
                 require(access, "serve", record)
+                changed.append(record)
             else:
-                await authorize(self._listener, access, record)
+                changed.append(await authorize(self._listener, access, record))
         return [it for it in before if it.id in held and it.id not in same], changed
 
     def _has_agent(self, name: str, instances: list[Instance]) -> bool:

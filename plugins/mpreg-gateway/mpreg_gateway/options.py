@@ -13,7 +13,7 @@ TIMEOUT_S_MAX, KEEP_ALIVE_S_MAX = 86_400, 300
 class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """An HTTP gateway to registered applications. It is off until `port` is set.
 
-    The options `insecure`, `tls` and `audit_file` of `admin-http` apply to this port, too.
+    The options of `admin-http` apply to this port too, except `path_prefix`.
 
     - `port`: the TCP port, usually 8090. 0 takes a free one.
     - `host`: the address to listen on. The default is that of the HTTP API. Without authentication, it must be a

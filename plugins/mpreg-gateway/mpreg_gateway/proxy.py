@@ -20,7 +20,7 @@ from mpreg_gateway.connections.streams import SocketStream, Stream, Streams
 from mpreg_gateway.connections.upstreams import Upstreams
 from mpreg_gateway.http.exchange import Client, ClientGoneError, Exchange
 from mpreg_gateway.http.http1 import Body
-from mpreg_gateway.http.refusal import RefusalError
+from mpreg_gateway.http.refusal import RefusalError, unread_protocol
 from mpreg_gateway.http.relay import ConnectRelay
 from mpreg_gateway.http.rewrite import Routed
 from mpreg_gateway.options import GatewayOptions
@@ -134,6 +134,8 @@ class Proxy:
                 self._check_client(call)
             if client.permit is not None:
                 client.permit.reach(ticket.service)
+                if ticket.is_http_only and call.request.upgrade not in (b"", b"websocket"):
+                    raise unread_protocol(ticket.service)
             if ticket.proxy is not None or call.proxy is not NO_OPTIONS or call.request.queue_timeout:
                 self._apply_options(call, ticket)
             call.sent_ns, call.frees_slot = time.monotonic_ns(), ticket.concurrency > 0
@@ -219,7 +221,9 @@ class Proxy:
             client.status = 200
             self._counts[DIRECT if is_direct else RELAYED] += 1
             await client.stream.send(b"HTTP/1.1 200 Connection established\r\n\r\n", idle_s)
-            await (relay.expect_http() if url.path or url.query else relay.run())  # bytes could leave the base URL
+            # Unread bytes could leave the base URL, or claim another caller.
+            must_read = url.path or url.query or (client.permit is not None and ticket.is_http_only)
+            await (relay.expect_http() if must_read else relay.run())
         except anyio.get_cancelled_exc_class():
             client.stream.reset_on_close()
             raise

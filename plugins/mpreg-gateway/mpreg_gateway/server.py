@@ -33,20 +33,20 @@ from mpreg_core import (
     ReadBody,
     ServiceContext,
 )
-from mpreg_core.sockets import certificate_of, connections_max, not_inherited, secure
+from mpreg_core.sockets import begins_handshake, certificate_of, connections_max, not_inherited, secure
 from mpreg_gateway.access import authenticate
 from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.connections.streams import HELD_PER_FREE, SWEEP_S, SocketStream, Streams
 from mpreg_gateway.http.exchange import Client, ClientGoneError
 from mpreg_gateway.http.forwarded import Origin
 from mpreg_gateway.http.http1 import CHUNKED, Body, Head, parse_request
-from mpreg_gateway.http.refusal import REFUSED, STATUS_OF, RefusalError, encoded
+from mpreg_gateway.http.refusal import REFUSED, STATUS_OF, RefusalError, encoded, unread_protocol
 from mpreg_gateway.http.rewrite import Routed
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.permit import Permit
 from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, Proxy
 from mpreg_gateway.routes.bodies import Bodies
-from mpreg_gateway.routes.table import GuardedRoute, RouteTable, route_table
+from mpreg_gateway.routes.table import LOG_S, GuardedRoute, RouteTable, route_table
 from mpreg_node import Access, Authentication, CounterKey, balancer_needs
 
 _log = logging.getLogger(__name__)
@@ -74,6 +74,9 @@ CLIENT_CLOSED = 499
 
 DROPPED: CounterKey = "mpreg_gateway_connections_dropped_total", ()
 _USERINFO = re.compile(rb"^(\w+://)?[^/]*@")
+_OTHER_PROTOCOL = re.compile(rb"PRI \* HTTP/2|[!-~]*+[^ -~]")
+"""The preface of HTTP/2, or a first word with a byte that no request line has there."""
+
 _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _BROKEN = (errno.EBADF, errno.EINVAL, errno.ENOTSOCK)
 
@@ -115,8 +118,7 @@ class Server:
         self._api = api
         self._routes, self._bodies = routes, Bodies(options.idle_timeout)
         self._tasks = port.tasks
-        self._tls = port.tls
-        self._scheme = b"https" if port.tls is not None else b"http"
+        self._tls, self._encryption, self._sites = port.tls, port.encryption, port.sites
         self._trusted = [ip_network(it) for it in options.trusted_proxies]
         self._audit = port.audit
         self._authentication = Authentication(context) if context.authenticator is not None else None
@@ -129,6 +131,7 @@ class Server:
         self._idle: dict[anyio.CancelScope, None] = {}  # those without a request, the longest first
         self._tunnels: dict[Client, Identity] = {}  # with their callers
         self._clients: dict[Client, anyio.CancelScope] = {}
+        self._log_at = 0.0
 
     async def sweep(self) -> None:
         """Check the timeouts, and hand the counts to the node, until cancelled."""
@@ -208,12 +211,12 @@ class Server:
             stack.callback(self._forget, scope)
             stack.enter_context(connected)
             try:
-                certificate = None
-                if self._tls is not None:
-                    with anyio.fail_after(HEAD_S):
+                certificate, scheme = None, b"http"
+                with anyio.fail_after(HEAD_S):
+                    if self._tls is not None and await begins_handshake(connected):
                         connected = await secure(connected, self._tls.incoming("routing"), server_side=True)
-                    certificate = certificate_of(stack.enter_context(connected))
-                origin = Origin.of(peer[0], self._scheme, self._trusted)
+                        certificate, scheme = certificate_of(stack.enter_context(connected)), b"https"
+                origin = Origin.of(peer[0], scheme, self._trusted)
                 client = Client(SocketStream(connected, self.streams), peer, origin, certificate)
                 stack.callback(self._proxy.release, client)
                 stack.callback(client.stream.close)
@@ -232,7 +235,7 @@ class Server:
 
     async def _next(self, client: Client, scope: anyio.CancelScope, wait_s: float) -> bool:
         """Handle the next request of a connection. Return True if another one may follow."""
-        api, stream, client.status = self._api, client.stream, 0
+        api, stream, client.status, client.cors = self._api, client.stream, 0, b""
         tunnel = client.tunnel
         head: Head | None = None
         body: Body | None = None
@@ -245,6 +248,9 @@ class Server:
             self._idle.pop(scope, None)
             head = parse_request(data)
             client.keeps_alive = head.keeps_alive and head.method != b"CONNECT"  # bytes for the tunnel may follow
+            if granted := self._check_client(client, head):
+                preflight = GatewayResponse(204, b"", headers=tuple(granted))
+                return await self._respond(client, scope, head, not head.length, preflight)
             request = Routed(head, tunnel)
             if tunnel is None:
                 route = self._routes.matching(asked := request.for_routes)
@@ -309,6 +315,18 @@ class Server:
         self._idle[scope] = None
         return client.keeps_alive and body is not None and body.is_complete
 
+    def _check_client(self, client: Client, head: Head) -> Sequence[tuple[str, str]]:
+        """Raise `RefusalError` for plain text or a page that may not call. Return the fields for a preflight."""
+        if client.origin.scheme == b"http" and (why := self._encryption.refusal(client.peer[0])):
+            raise RefusalError("forbidden", why)
+        if b"origin" not in head.noted and b"sec-fetch-site" not in head.noted:
+            return ()
+        method = head.method.decode()
+        if why := self._sites.refusal(method, head.header):
+            raise RefusalError("forbidden_origin", why)
+        client.cors = "".join(f"{name}: {value}\r\n" for name, value in self._sites.cors(head.header)).encode()
+        return self._sites.preflight(method, head.header)
+
     async def _read_body(self, client: Client, request: Routed, access: Access | None) -> bytes:
         """Read the body for a route. Meanwhile the connection counts as one that waits for a service."""
         client.caller = client.peer[0] if access is None else access.identity.subject
@@ -336,9 +354,9 @@ class Server:
         if refusal is None and response.status >= 400:
             self._counts[_errors(REFUSED)] += 1
         client.status, client.keeps_alive = response.status, client.keeps_alive and is_read
-        connection = client.connection_line(is_modern=head is None or head.is_modern)
+        further = client.connection_line(is_modern=head is None or head.is_modern) + client.cors
         has_body = head is None or head.method != b"HEAD"
-        await client.stream.send(encoded(response, refusal, connection, has_body=has_body), HEAD_S)
+        await client.stream.send(encoded(response, refusal, further, has_body=has_body), HEAD_S)
         self._idle[scope] = None
         return client.keeps_alive
 
@@ -348,6 +366,8 @@ class Server:
         while True:
             if reader.buffer:
                 reader.buffer = reader.buffer.lstrip(b"\r\n")  # RFC 9112, section 2.2
+                if client.tunnel is not None and _OTHER_PROTOCOL.match(reader.buffer):
+                    raise self._refuse_bytes(client.tunnel.service)
                 if (data := reader.take_head(searched)) is not None:
                     return data
                 searched, deadline = len(reader.buffer), deadline or time.monotonic() + HEAD_S
@@ -366,6 +386,14 @@ class Server:
                 return None
             reader.buffer += more
 
+    def _refuse_bytes(self, service: str) -> RefusalError:
+        """Log the refusal of another protocol in a tunnel, because its client will not show the response."""
+        refusal = unread_protocol(service)
+        if (now := time.monotonic()) >= self._log_at:
+            self._log_at = now + LOG_S
+            _log.warning("%s", refusal, extra={"event": "HttpFailed"})
+        return refusal
+
     def _check_share(self, client: Client, service: str) -> None:
         """Raise `RefusalError` if too many connections wait for a service. A caller with few of them has a reserve."""
         free = self._connections_max - len(self._busy)
@@ -382,9 +410,9 @@ class Server:
         path = head.target.partition(b"?")[0]
         path = _USERINFO.sub(rb"\1", path)
         if client.tunnel is not None and head is not client.tunnel.head:
-            path = b"%b://%b/%b" % (self._scheme, client.tunnel.target, path.removeprefix(b"/"))
+            path = b"%b://%b/%b" % (client.origin.scheme, client.tunnel.target, path.removeprefix(b"/"))
         elif path.startswith(b"/"):
-            path = b"%b://%b%b" % (self._scheme, head.noted.get(b"host", [b""])[0], path)
+            path = b"%b://%b%b" % (client.origin.scheme, head.noted.get(b"host", [b""])[0], path)
         scope = {"method": head.method.decode(), "path": path.decode("latin-1"), "client": client.peer}
         audit.note({**scope, "user": caller} if caller is not None else scope, client.status or CLIENT_CLOSED)
 

@@ -48,11 +48,17 @@ WILDCARDS = frozenset(("0.0.0.0", "::", ""))
 
 
 def assemble(
-    plan: Plan, plugins: Plugins, on_occurrences: Callable[[list[Occurrence]], None], *, seed: int | None = None
+    plan: Plan,
+    plugins: Plugins,
+    on_occurrences: Callable[[list[Occurrence]], None],
+    *,
+    seed: int | None = None,
+    lacks_revocations: bool = False,
 ) -> tuple[Driver, Mapping[Plane, Endpoint]]:
     """Load the plan's journals, and return the driver and its listen endpoints. Raises `StorageError`.
 
-    `on_occurrences` is as in `Driver`. `seed` makes random choices repeatable.
+    `on_occurrences` is as in `Driver`, and `lacks_revocations` as in `NodeSettings`.
+    `seed` makes random choices repeatable.
     """
     config, parts = plan.config, parts_of(plan.resolved)
     records = plan.journal.load(partial(_has_peers, config))
@@ -69,7 +75,7 @@ def assemble(
 
     def make_core(bound: Mapping[Plane, Endpoint]) -> NodeCore:
         settings = settings_of(config, bound, records, rng_seed, dual_stack=plan.dual_stack)
-        settings = replace(settings, losses=plan.journal.losses)
+        settings = replace(settings, losses=plan.journal.losses, lacks_revocations=lacks_revocations)
         if relays:  # a broker knows the node by its first address
             settings = replace(settings, ip_versions=())
         core = NodeCore(replace(settings, merges=merges, authenticator=plan.authenticator, relays=relays), parts)
@@ -173,6 +179,9 @@ def settings_of(
         durable=node.data_dir is not None,
         is_new=not config.network.membership_port,
         secured=not config.security.takes_plain,
+        has_certificates=config.security.tls_enabled,
+        network_is_encrypted=config.security.network_is_encrypted,
+        sends_datagrams=config.security.sends_datagrams,
         **_own_address(config, bound, dual_stack=dual_stack),
         **changeable_settings(config),
     )

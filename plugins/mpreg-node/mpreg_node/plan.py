@@ -4,7 +4,6 @@ import socket
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from ipaddress import ip_address
 from itertools import pairwise
 from pathlib import Path
 from typing import cast
@@ -16,7 +15,7 @@ from mpreg_core.contracts.gateway_route import GatewayRouteSpec
 from mpreg_core.contracts.service import ServicePlan
 from mpreg_core.errors import ConfigError
 from mpreg_core.ids import LOWER_POOL, UPPER_POOL, PoolTier, Tier
-from mpreg_core.names import Endpoint
+from mpreg_core.names import Endpoint, is_loopback
 from mpreg_core.sockets import reason_of
 from mpreg_node.config.load import POOL_TIERS
 from mpreg_node.config.model import NodeConfig, SecuritySection
@@ -282,8 +281,8 @@ def _check_host(config: NodeConfig) -> None:
     except (OSError, ValueError) as error:  # ValueError: no host can have this name
         message = f"expected a host name or address of this machine, got {host!r}: {reason_of(error)}"
         raise ConfigError(message, where="network.listen_host") from None
-    is_loopback = all(ip_address(str(address[0]).partition("%")[0]).is_loopback for *_, address in found)
-    if _has_host(config) and not is_loopback and not _may_meet_others(config):
+    is_local = all(is_loopback(str(address[0])) for *_, address in found)
+    if _has_host(config) and not is_local and not _may_meet_others(config):
         raise ConfigError(
             f"expected a loopback address, because no keys are configured, got {host}: anyone who reaches the ports "
             "would count as a node; paste the output of `mpreg keys generate` into the configuration of every node",
@@ -302,13 +301,12 @@ def _may_meet_others(config: NodeConfig) -> bool:
 
 
 def _service_plan(config: NodeConfig, plugins: Plugins, backend: str) -> ServicePlan:
-    authentication = config.security.authentication
     host, monitoring = config.network.listen_host if _is_open(config) else loopback(), config.monitoring
     return ServicePlan(
         http=Endpoint(host, config.network.listen_port),
         metrics=Endpoint(host, monitoring.metrics_port) if monitoring.metrics_enabled else None,
         config=cast("Mapping[str, Json]", msgspec.to_builtins(config.redacted())),
-        authenticated=authentication is not None and authentication.method != "none",  # also if its key is missing
+        authenticated=config.security.has_tokens,  # also if its key is missing
         backend=backend,
         gateway_routes={spec.name: spec for spec in plugins.of(GatewayRouteSpec)},
     )

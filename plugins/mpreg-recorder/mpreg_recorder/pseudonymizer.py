@@ -2,13 +2,15 @@
 
 Messages of nodes are MessagePack, often with more MessagePack inside. Payloads of programs lie in there as bytes: JSON
 text, or a marker and raw bytes. So no list of message types is needed. Names, times and message numbers stay as they
-are, and so does all that a node publishes about itself and its pools, except the errors of programs that it quotes.
+are, and so does all that a node publishes about itself and its pools, except the errors of programs that it quotes,
+and the credentials of applications.
 """
 
 import io
 import re
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from hashlib import shake_128
 from math import isfinite
 from pickletools import genops
@@ -18,7 +20,8 @@ from msgspec import MsgspecError, Struct, json, msgpack, structs
 
 from mpreg_client.wire import opaque
 from mpreg_client.wire.services import PutCall
-from mpreg_core import DECODE_ERRORS
+from mpreg_core import DECODE_ERRORS, HealthCheck
+from mpreg_core.api.credentials import HIDDEN, replace_credentials
 from mpreg_node.config.redact import redact, secrets_in
 from mpreg_node.kernel.item_store import make_item
 from mpreg_recorder.serialization import Freezer, thaw
@@ -63,6 +66,9 @@ ERRORS = (ERROR, "in_doubt", "no_route", "why")
 QUOTED = re.compile(r"\b((?:errors|rejections|although it is idle): )(.+?)(\)?)\Z", re.DOTALL)
 """An error in the reason of a circuit breaker. Findings, events and the catalog repeat it, some in parentheses."""
 
+ADDRESS = re.compile(r"\Acommand:.+|://\S+", re.DOTALL)
+"""The part of a text that may have the credentials of an endpoint or a check."""
+
 WORDS = {(2, 1): 3, (2, 4): 4, (2, 9): 6, (1, 2): 6}
 """Channel and tag of a message -> position of a client's token, or of the text of a program's error."""
 
@@ -89,8 +95,37 @@ class Pseudonymizer:
         return self.noise(data, size).translate(LETTERS).decode()
 
     def quoted(self, text: str) -> str:
-        """Pseudonymize the error that a node's own text quotes, if any."""
-        return QUOTED.sub(lambda found: found[1] + self.word(found[2]) + found[3], text)
+        """Pseudonymize the error and the credentials that a node's own text quotes, if any."""
+        return QUOTED.sub(lambda found: found[1] + self.word(found[2]) + found[3], self.addresses(text))
+
+    def addresses(self, text: str) -> str:
+        """Pseudonymize the credentials of the addresses in a text."""
+        return ADDRESS.sub(lambda it: replace_credentials(it[0], self._credential), text)
+
+    def _credential(self, text: str) -> str:
+        return text if text == HIDDEN else self.word(text)
+
+    def check_request(self, fields: dict[str, Any]) -> dict[str, Any]:
+        """Return pseudonyms for the headers and the body, if these are the fields of a `HealthCheck`."""
+        hidden: dict[str, Any] = {}
+        if "id" in fields and "address" in fields:
+            if headers := fields.get("headers"):
+                hidden["headers"] = tuple((name, self.word(value)) for name, value in headers)
+            if body := fields.get("body"):
+                hidden["body"] = self.word(body)
+        return hidden
+
+    def _published(self, value: Any) -> Any:
+        """Pseudonymize only the credentials in what a node publishes. Its bytes may be MessagePack again."""
+        if type(value) is bytes:
+            with suppress(*DECODE_ERRORS, UnicodeError, TypeError):
+                if b":" in value and (hidden := self._published(found := msgpack.decode(value))) != found:
+                    return msgpack.encode(hidden)
+        if type(value) is list:
+            return [*map(self._published, value)]
+        if type(value) is dict:
+            return {name: self._published(each) for name, each in value.items()} | self.check_request(value)
+        return self.addresses(value) if type(value) is str else value
 
     def value(self, value: Any) -> Any:
         """Pseudonymize a JSON value. True, false and null stay, and so do numbers that JSON lacks."""
@@ -183,6 +218,7 @@ class Pseudonymizer:
         if type(value) is dict:
             if type(value.get(ERROR)) is str:
                 value = value | {ERROR: self.word(value[ERROR])}
+            value = value | self.check_request(value)
             is_set = "" in value  # it stands beside the elements
             return {self._name(name, is_set): self.message(each, own=own) for name, each in value.items()}
         return value
@@ -203,10 +239,11 @@ class Pseudonymizer:
     def item(self, item: Sequence[Any]) -> list[Any]:
         """Pseudonymize a gossip item, and recompute its stamp, which is a hash over the payload."""
         key, stamp, payload, *rest = item
-        if key.partition("/")[0] in OF_NODES:
+        is_of_node = key.partition("/")[0] in OF_NODES
+        payload = self._published(payload) if is_of_node else self.content(payload, own=is_own(key))
+        if is_of_node and payload == item[2]:
             self.numbers[stamp] = stamp
             return [*item]
-        payload = self.content(payload, own=is_own(key))
         self.numbers[stamp] = make_item(key, payload, "", 0, 0).stamp
         return [key, self.numbers[stamp], payload, *rest]
 
@@ -304,6 +341,8 @@ class _Freezer(Freezer):
         if isinstance(value, Struct):
             texts = {name: getattr(value, name) for name in ERRORS if name in names}
             changed |= {name: self._pseudonymizer.word(text) for name, text in texts.items() if type(text) is str}
+        if isinstance(value, HealthCheck):
+            changed |= self._pseudonymizer.check_request(structs.asdict(value))
         if "options" in names and type(value.options) is dict:
             changed["options"] = redact(value.options)
         if not changed or is_own(f"/{getattr(value, 'key', '')}"):

@@ -189,7 +189,9 @@ class _Run:
             if type(value) not in (dict, list, int):
                 return msgpack.Ext(FROZEN, self._pseudonymizer.frozen(bytes(found.data)))
             return noted(self._pseudonymizer.value(value))
-        return self._pseudonymizer.value(found) if is_value and type(found) in PLAIN else found
+        if is_value and type(found) in PLAIN:
+            return self._pseudonymizer.value(found)
+        return self._pseudonymizer.addresses(found) if type(found) is str else found
 
 
 def _outline(actions: Sequence[Any]) -> list[Any]:

@@ -9,6 +9,7 @@ from urllib.parse import unquote
 import msgspec
 
 from mpreg_core import (
+    DEFAULT_MODEL_TAG,
     Destination,
     GatewayContext,
     GatewayFailure,
@@ -33,9 +34,6 @@ WITH_MODEL = (*WITH_PROMPT, "/v1/embeddings", "/v1/audio/transcriptions", "/v1/a
 
 QUEUE_S = 600.0
 """A request waits for a slot as long as OpenAI's SDKs wait."""
-
-DEFAULT_TAG = ":latest"
-"""Ollama lists each model with a tag, and takes this one if a request has none."""
 
 
 class OpenAiRoute:
@@ -87,7 +85,7 @@ class OpenAiRoute:
 
     def _find(self, now_ns: int, request: GatewayRequest, name: str) -> tuple[str, Offer]:
         known = None
-        for model in (name, name + DEFAULT_TAG):
+        for model in (name, name + DEFAULT_MODEL_TAG):
             if (offer := self._models.best(now_ns, model, request.may_call)) is not None:
                 known = model, offer
                 if not offer.is_gone:

@@ -47,9 +47,13 @@ LISTENERS = {"dns": {"port": 8600, "allow": ["198.18.0.0/15"]}, "gateway": {"por
 SECRET = "5f1c9a7e" * 8
 
 
+RIVALS = ("left", "right")
+"""The teams of the workload `claims`. Each serves the service of its name."""
+
+
 def token_of(subject: str, role: str) -> str:
     """A token that is valid whatever a machine's clock says."""
-    return Tokens("", secret=SECRET).issue(subject, role, 0, 2**32)
+    return Tokens("mpreg", secret=SECRET).issue(subject, role, 0, 2**32)
 
 
 class Violation(BaseException):
@@ -396,7 +400,11 @@ class Federation:
             "node": node,
             "federation": federation,
             "network": {"listen_host": host.machine.name},
-            "security": {"strangers_are_nodes": True, "authentication": {"method": "none"}},
+            "security": {
+                "strangers_are_nodes": True,
+                "network_is_encrypted": True,
+                "authentication": {"method": "none"},
+            },
             "memory": {"cleanup_interval": CLEANUP_S},
             "recorder": {"minutes": 0},  # it forks
             "tiers": dict.fromkeys(("global", "regional", "local"), pool),
@@ -404,6 +412,8 @@ class Federation:
         if plan.has_roles:
             data["security"]["authentication"] = {"method": "jwt", "secret_key": SECRET}
             data["security"]["authorization"] = {"roles": {"program": EVERYTHING, "team0": dict(host.role)}}
+        if "claims" in plan.workloads:
+            data["security"]["authorization"]["roles"] |= {team: {"serve": [team]} for team in RIVALS}
         if "lost_grants" in plan.workloads:
             data["security"]["authorization"]["roles"]["tenant"] = dict(host.tenant)
         if host.is_unconfigured:

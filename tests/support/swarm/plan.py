@@ -132,7 +132,7 @@ class Plan:
     @property
     def has_roles(self) -> bool:
         """True if clients show tokens, and have roles with grants."""
-        return not {"teams", "lost_grants", "security"}.isdisjoint(self.workloads)
+        return not {"teams", "lost_grants", "security", "claims"}.isdisjoint(self.workloads)
 
     @property
     def has_owners(self) -> bool:

@@ -27,6 +27,7 @@ from mpreg_core.sockets.dialer import dial
 from mpreg_gateway.connections import streams
 from mpreg_node.api.security import tunnel
 from mpreg_node.builtin.backup import api as backup
+from mpreg_node.runtime import addresses
 from mpreg_node.security import derived_certificates
 from mpreg_node.storage.threads import DiskThreads
 from mpreg_queues import batcher
@@ -180,6 +181,7 @@ def replaced(
     found, chance = modules(), random.Random(f"{internet.world.seed}/system")
     derived_certificates.authority_of.cache_clear()  # a miss draws a serial number
     with ExitStack() as stack:
+        stack.enter_context(patch.dict(os.environ, MPREG_NETWORK_IS_ENCRYPTED="true"))  # nobody taps a simulated one
 
         def put(owner: Any, name: str, value: Any) -> None:
             stack.enter_context(patch.object(owner, name, value, create=True))
@@ -200,6 +202,7 @@ def replaced(
             put_everywhere(limits, name, value)
         if "STATE_HISTORY_MAX" in small:  # a draw of its own would change the plans of all seeds
             put(batcher, "BACKLOG_PAGES", 2)
+        put_everywhere(addresses, "source_towards", lambda host: "")  # a machine has only its configured address
         put(socket, "socket", Socket)
         put(tunnel, "_Session", PaddedSession)
         put(backup, "datetime", WallClock)

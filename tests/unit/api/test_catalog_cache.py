@@ -194,7 +194,9 @@ async def test_a_listener_that_cannot_bind_is_at_no_moment_healthy(node, name, m
             options = {name: {"port": taken.getsockname()[1]}}
             runner.change(replace_options(runner._config, options))
             assert await statuses_until(1) == {"degraded", "unhealthy"}
-            runner.change(replace_options(runner._config, {**options, "admin-http": {"allowed_hosts": ["a.test"]}}))
+            runner.change(
+                replace_options(runner._config, {**options, "admin-http": {"allowed_origins": ["https://a.test"]}})
+            )
             assert await statuses_until(4) == {"unhealthy"}
         await until(lambda: g.health().status == "healthy")
 

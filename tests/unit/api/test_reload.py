@@ -3,6 +3,7 @@
 import json
 import logging
 from contextlib import nullcontext
+from functools import partial
 from secrets import token_hex
 from unittest.mock import Mock
 
@@ -14,8 +15,8 @@ from real_nodes import until
 from mpreg_core import ConfigError, Identity, InvalidInputError, StorageError
 from mpreg_core.api.node import Reloaded
 from mpreg_node import ConfigProblems, Node, load_config
-from mpreg_node.api.reload import FIXED
-from mpreg_node.config.model import SECTIONS, AuthenticationSection, NodeConfig, Peer
+from mpreg_node.api.reload import FIXED, require_defences
+from mpreg_node.config.model import SECTIONS, NodeConfig, Peer
 
 pytestmark = pytest.mark.anyio
 
@@ -139,13 +140,39 @@ async def test_a_reload_keeps_only_the_revocations_of_a_damaged_file(node, tmp_p
 
 
 @pytest.mark.slow
-async def test_a_reload_that_ends_authentication_warns(node, caplog):
-    file = File(node, "g", "global", "us")
-    async with file.runner as g:
-        for settings in (AuthenticationSection(method="jwt", secret_key=token_hex(32)), None):
-            file.sections = {"security": {"authentication": settings}}
+@pytest.mark.parametrize(
+    "last", ["network", "secret_key", "audience", "revoked_file", "admin_roles", "serve", "sub bob"]
+)
+async def test_a_reload_refuses_a_file_that_was_cut_off_before_a_defence(tmp_path, last):
+    (revoked := tmp_path / "revoked").write_text("sub ann\n")
+    ports = ", ".join(f"{plane}_port: 0" for plane in ("gossip", "membership", "consensus", "routing"))
+    text = f"""
+node: {{id: g, hub_tier: global, storage: memory}}
+network: {{listen_host: 127.0.0.1, {ports}}}
+security:
+  authentication:
+    secret_key: "{token_hex(32)}"
+    audience: production
+    revoked_file: {revoked}
+    revoked:
+      - sub bob
+      - sub eve
+  authorization:
+    admin_roles: [boss]
+    listed_roles_only: true
+    roles:
+      blog:
+        serve: [blog]
+        addresses: [10.0.5.0/24]
+"""
+    (file := tmp_path / "g.yaml").write_text(text)
+    read = partial(load_config, file, env={})
+    async with Node(read(), services=False, read=read) as g:
+        before = g.plan.config.security
+        file.write_text(text[: text.index("\n", text.index(last)) + 1])
+        with pytest.raises(ConfigError, match="may be cut off"):
             await g.reload()
-            assert ("callers need no token" in caplog.text) == (settings is None)
+        assert g.plan.config.security == before
 
 
 @pytest.mark.slow
@@ -278,3 +305,16 @@ def test_each_fixed_key_is_one_of_the_configuration():
     sections = {name: getattr(config, name) for name in SECTIONS if name != "tiers"}
     known = {f"{name}.{key}" for name, section in sections.items() for key in section.__struct_fields__}
     assert FIXED.keys() - known == set()
+
+
+@pytest.mark.parametrize(("form", "is_refused"), [("\n      - {}", True), (" [{}]", False)])
+def test_the_last_revocation_of_a_file_is_lifted_only_in_a_list_that_is_seen_to_be_whole(tmp_path, form, is_refused):
+    def read(*entries):
+        listed = form.format((", " if "[" in form else form.format("")).join(entries))
+        (file := tmp_path / "g.yaml").write_text(
+            f"security:\n  authentication:\n    secret_key: {'ab' * 20}\n    revoked:{listed}\n"
+        )
+        return load_config(file, env={})
+
+    with pytest.raises(ConfigError, match="has lost its last entries") if is_refused else nullcontext():
+        require_defences(read("sub bob", "sub eve"), read("sub bob"))

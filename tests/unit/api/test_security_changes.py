@@ -105,7 +105,7 @@ class Tree(AsyncExitStack):
     async def start(self, *names, **more):
         for name in names:
             api = self.api[name] = await self.enter_async_context(self.hub(name, **more))
-            await until(api.ready)
+            await until(lambda api=api: api.ready() and not api.feature("security").lacks_revocations)
 
     async def come_and_go(self, name):
         async with self.hub(name) as api:
@@ -202,6 +202,48 @@ async def test_old_tokens_last_for_the_overlap_also_at_a_node_without_keys(tree,
         assert tree.accepts("g", tree.token())
 
 
+async def test_a_hub_without_a_disk_takes_no_token_until_it_knows_the_revocations(tree):
+    async with tree:
+        async with tree.hub("g") as tree.api["g"]:
+            await tree.changes().revoke_tokens("sub ann")
+            tokens = tree.token("ann"), tree.token("bob")
+        diskless = await tree.enter_async_context(tree.hub("r", durable=False))
+        for token in tokens:
+            with pytest.raises(MpregError, match="has no stored revocations"):
+                await Client(port_of(tree.hubs["r"]), token=token, connect_timeout=0.5).__aenter__()
+        await tree.start("g")
+        await until(lambda: not diskless.feature("security").lacks_revocations, 30)
+        with pytest.raises(UnauthenticatedError, match="revoked"):
+            await Client(port_of(tree.hubs["r"]), token=tokens[0]).__aenter__()
+        await tree.enter_async_context(Client(port_of(tree.hubs["r"]), token=tokens[1]))
+
+
+@pytest.mark.parametrize(("tier", "lower"), [("global", "regional"), ("regional", "local"), ("local", "cluster")])
+@pytest.mark.parametrize("key", ["peers", "seeds", "all seeds"])
+async def test_a_new_federation_whose_nodes_share_one_file_takes_tokens(node, tier, lower, key):
+    ports = {name: lasting_ports() for name in ("top", "below")}
+    peers = {name: {"host": "127.0.0.1", **own} for name, own in ports.items()}
+    seeds = [f"127.0.0.1:{own['membership_port']}" for own in ports.values()]
+    shared = {"peers": peers} if key == "peers" else {"seeds": seeds if key == "all seeds" else seeds[:1]}
+    sections = {"federation": shared, "security": {"authentication": {"secret_key": SECRET}}}
+    top = node("top", tier, "eu", network=ports["top"], **sections)
+    async with top as first, node("below", lower, "eu", top, network=ports["below"], **sections) as second:
+        await until(lambda: not any(it.feature("security").lacks_revocations for it in (first, second)))
+
+
+@pytest.mark.parametrize(("left", "is_revoked"), [("", True), ("sub bob\nsub an", True), ("sub bob\n", False)])
+async def test_a_file_that_was_cut_before_a_restart_lifts_no_revocation(tree, left, is_revoked):
+    (file := tree.folder / "revoked.txt").write_text("sub bob\nsub ann\n")
+    authentication = {"secret_key": SECRET, "revoked_file": str(file)}
+    async with tree.hub("g", authentication=authentication):
+        file.write_text(left)
+    async with tree.hub("g", authentication=authentication) as tree.api["g"]:
+        assert tree.accepts("g", tree.token("ann")) != is_revoked
+    if is_revoked:
+        with pytest.raises(ConfigError, match="a node without a data directory cannot tell"):
+            await tree.hub("g", durable=False, authentication=authentication).__aenter__()
+
+
 async def test_a_revocation_in_one_file_counts_there_and_shows_as_a_difference(tree, monkeypatch):
     monkeypatch.setattr("mpreg_node.features.operations.checkups.ROUND_NS", 500_000_000)
     async with tree:
@@ -256,7 +298,8 @@ async def test_revocations_and_secrets_change_at_a_node_whose_token_files_are_br
     files["revoked_file"].write_text("sub eve\n")
     claims = {"iss": "mpreg-federation", "aud": "mpreg", "sub": "joe", "role": "viewer", "exp": int(time.time()) + 600}
     async with tree:
-        await tree.start("g", authentication={"secret_key": SECRET} | {name: str(it) for name, it in files.items()})
+        authentication = {"secret_key": SECRET} | {name: str(it) for name, it in files.items()}
+        await tree.start("g", authentication=authentication, authorization={"viewer_roles": ["viewer"]})
         tokens = {name: tree.token(name) for name in ("ann", "bob", "eve")}
         tokens["joe"] = jwt.encode({"alg": "ES256", "kid": key.kid}, claims, key)
 

@@ -191,9 +191,9 @@ async def test_without_an_answer_to_renewals_a_holder_ends_before_its_time(node,
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["expired", "revoked"])
 async def test_a_lease_that_ends_with_its_token_says_so(node, tmp_path, end):
-    (revoked := tmp_path / "revoked").touch()
+    (revoked := tmp_path / "revoked").write_text("\n")
     authentication = {"method": "jwt", "secret_key": (secret := "5f1c9a7e" * 8), "revoked_file": str(revoked)}
-    token = Tokens("", secret=secret).issue(
+    token = Tokens("mpreg", secret=secret).issue(
         "cron", "operator", int(time.time()) - LEEWAY_S, 3 if end == "expired" else 600
     )
     hub = node("hub", "local", "us", security={"authentication": authentication})

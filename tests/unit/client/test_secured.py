@@ -68,14 +68,12 @@ async def test_a_certificate_gives_its_role_and_a_token_goes_before_it(node, fil
 @pytest.mark.parametrize(
     ("kind", "why"),
     [
-        ("plain", ""),
         ("of another authority", "unknown ca"),
         ("believes another", "another authority or key signed its certificate"),
     ],
 )
 async def test_a_client_that_hubs_do_not_take_is_told_what_is_wrong(node, files, others, kind, why):
     tls = {
-        "plain": lambda: None,
         "of another authority": lambda: tls_context(files.ca, *others.client("bill", "operator")),
         "believes another": lambda: tls_context(others.ca),
     }[kind]()

@@ -91,5 +91,5 @@ def test_the_file_is_private_and_damage_names_its_remedy(tmp_path):
     file = tmp_path / "security/a.record.json"
     assert file.stat().st_mode & 0o777 == 0o600
     file.write_text("{")
-    with pytest.raises(StorageError, match="remove it; the other nodes have a copy"):
+    with pytest.raises(StorageError, match="remove it; another node then sends its copy"):
         secret_files.load(node, "record", SecurityRecord)

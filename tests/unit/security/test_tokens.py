@@ -1,5 +1,6 @@
 """The section `security` says who signs tokens, and what roles are called in them."""
 
+import json
 import sys
 import time
 
@@ -7,7 +8,9 @@ import pytest
 
 from mpreg_core.errors import ConfigError, ForbiddenError
 from mpreg_node.config.load import read_config
+from mpreg_node.config.model import AuthorizationSection
 from mpreg_node.security.jwt import Tokens
+from mpreg_node.security.overlay import with_roles
 from mpreg_node.security.tokens import tokens_of
 
 SECRET = "0123456789abcdef0123456789abcdef"
@@ -52,12 +55,12 @@ def test_with_listed_roles_only_no_other_name_counts(listed):
 @pytest.mark.parametrize(
     ("authorization", "warning", "problem"),
     [
-        (None, "a token with the role `admin`", ""),
-        ({"admin_roles": ["boss"]}, "set listed_roles_only: true", ""),
+        (None, "no token of this issuer has a role", ""),
+        ({"admin_roles": ["boss"]}, "", ""),
         ({"rbac_enabled": False}, "every token", ""),
         ({"admin_roles": ["admin"], "listed_roles_only": True}, "", ""),
-        ({"listed_roles_only": True}, "", "no token is accepted"),
-        ({"rbac_enabled": False, "listed_roles_only": True}, "", "remove one of the two"),
+        ({"listed_roles_only": True}, "list your roles", "no token is accepted"),
+        ({"rbac_enabled": False, "listed_roles_only": True}, "every token", "remove one of the two"),
     ],
 )
 def test_the_keys_of_another_issuer_want_listed_roles(authorization, warning, problem):
@@ -65,3 +68,12 @@ def test_the_keys_of_another_issuer_want_listed_roles(authorization, warning, pr
     config, problems = read_config(data={"node": {"hub_tier": "global"}, "security": security}, env={})
     assert [warning in each.message for each in config.warnings] == [True] * bool(warning)
     assert [problem in each.message for each in problems] == [True] * bool(problem)
+
+
+def test_the_default_lists_that_0_5_stored_with_its_roles_list_no_role():
+    config, _ = read_config(data={"security": {"authentication": {"secret_key": SECRET}}}, env={})
+    lists = {"admin_roles": ["admin"], "operator_roles": ["platform"], "viewer_roles": ["viewer"]}
+    of_0_5 = json.dumps({"rbac_enabled": True, **lists, "listed_roles_only": False, "roles": {}})
+    assert with_roles(config, of_0_5).security.authorization.listed == {"platform"}
+    explicit = json.dumps(AuthorizationSection(admin_roles=("admin",)).written())
+    assert with_roles(config, explicit).security.authorization.listed == {"admin"}

@@ -8,7 +8,7 @@ import pytest
 from joserfc.jwk import ECKey, KeySet, OKPKey, RSAKey
 from joserfc.jws import JWSRegistry
 
-from mpreg_core.errors import ConfigError, UnauthenticatedError
+from mpreg_core.errors import ConfigError, ForbiddenError, UnauthenticatedError
 from mpreg_node.security.jwt import LEEWAY_S, Tokens
 
 SECRET = "0123456789abcdef0123456789abcdef"
@@ -48,7 +48,7 @@ def files(tmp_path):
 
 def trusting(files, **more):
     settings = {"issuer": "issuer", "keys_file": str(files / "keys.json"), "revoked_file": str(files / "revoked")}
-    return Tokens("planet", **settings | more)
+    return Tokens("planet", {"operator": "operator"}, **settings | more)
 
 
 @pytest.mark.parametrize(("key", "alg"), [(RSA, "RS256"), (EC, "ES256"), (ED, "EdDSA"), (ED, "Ed25519")])
@@ -91,6 +91,22 @@ def test_what_a_hostile_token_tries_is_in_vain(files, attack):
         with pytest.raises(UnauthenticatedError) as refused:
             trusting(files, secret=secret).identify(token, NOW * 1000)
     assert why in refused.value.message
+
+
+@pytest.mark.parametrize("role", ["admin", "viewer"])
+def test_a_role_of_the_provider_counts_only_if_it_is_listed(files, role):
+    tokens = trusting(files, secret=SECRET)
+    with pytest.raises(ForbiddenError, match=f"the provider's role {role}, which counts only if"):
+        tokens.identify(signed(role=role), NOW * 1000)
+    assert tokens.identify(signed(roles=[role, "operator"]), NOW * 1000).claimed == ("operator",)
+    assert tokens.identify(tokens.issue("ops", role, NOW, 60), NOW * 1000).role == role
+
+
+def test_a_token_of_another_federation_with_the_same_secret_is_refused():
+    staging, production = (Tokens(name, secret=SECRET, issuer="mpreg") for name in ("staging", "production"))
+    for token in (staging.issue("ops", "admin", NOW, 60), signed(SECRET.encode(), "HS256", iss="mpreg", aud=None)):
+        with pytest.raises(UnauthenticatedError, match="expected a token with the aud 'production'"):
+            production.identify(token, NOW * 1000)
 
 
 def test_the_configuration_may_name_another_audience_for_all_tokens(files):

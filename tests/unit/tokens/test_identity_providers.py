@@ -194,7 +194,7 @@ def test_the_body_of_a_redirect_is_not_read(issuer):
 
 def test_a_key_of_an_unknown_kind_does_not_void_a_file(issuer, tmp_path):
     (tmp_path / "keys").write_text(json.dumps({"keys": ODD_KEYS}))
-    tokens = Tokens("mpreg", issuer=issuer.url, keys_file=str(tmp_path / "keys"))
+    tokens = Tokens("mpreg", {"viewer": "viewer"}, issuer=issuer.url, keys_file=str(tmp_path / "keys"))
     assert tokens.identify(issuer.token(RSA, {"alg": "RS256"}, role="viewer"), int(time.time() * 1000))
 
 
@@ -212,7 +212,7 @@ def configured(**authentication):
 
 def test_the_configuration_says_when_keys_are_fetched(issuer):
     assert "expected a URL" in configured(keys_url="keys.json")[1][0].message
-    assert "use https" in configured(issuer="http://login.example")[0].warnings[0].message
+    assert "expected https" in configured(issuer="http://login.example")[1][0].message
     assert tokens_of(configured(issuer=issuer.url, secret_key=SECRET)[0]).problems(5000) == []
     assert not tokens_of(configured(issuer=issuer.url)[0]).is_fetching, "`mpreg validate` needs no network"
     assert issuer.requests == []

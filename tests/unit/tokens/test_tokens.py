@@ -13,7 +13,7 @@ from mpreg_node.security.jwt import LEEWAY_S, REMEMBERED_MAX, TOKEN_BYTES_MAX, T
 
 SECRET = "0123456789abcdef0123456789abcdef"
 NOW = 1_800_000_000
-GOOD = {"iss": "issuer", "sub": "billing", "role": "operator", "exp": NOW + 60}
+GOOD = {"iss": "issuer", "sub": "billing", "role": "operator", "aud": "planet", "exp": NOW + 60}
 
 
 @pytest.fixture
@@ -52,7 +52,6 @@ def test_what_was_issued_is_known_again(tokens):
         ({"role": "viewer"}, "viewer"),
         ({"role": "federation_admin"}, "admin"),
         ({"roles": ["viewer", "unheard of", "operator"]}, "operator"),
-        ({"aud": "planet"}, "operator"),
         ({"aud": ["moon", "planet"]}, "operator"),
         ({"exp": NOW + 60.5}, "operator"),
         ({"exp": NOW - LEEWAY_S + 1}, "operator"),
@@ -84,6 +83,7 @@ def test_a_token_gives_its_strongest_role(tokens, claims, role):
         (signed(sub=None), "sub"),
         (signed(exp=None), "exp"),
         (signed(aud="moon"), "aud"),
+        (signed(aud=None), "aud"),
         (signed(exp=NOW - LEEWAY_S), "expired"),
         (signed(exp="tomorrow"), "exp"),
         (signed(exp=1e400), "exp"),

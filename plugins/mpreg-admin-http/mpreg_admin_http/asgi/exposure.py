@@ -4,8 +4,8 @@ from collections.abc import Mapping
 
 from mpreg_admin_http.asgi.reverse_proxy import ReverseProxy
 from mpreg_admin_http.options import AdminHttpOptions
-from mpreg_admin_http.server.server import is_loopback
 from mpreg_core import ConfigError, Endpoint, Json, ServicePlan, is_address
+from mpreg_core.names import is_loopback
 
 SETTINGS = {"http": "network.listen_port", "metrics": "monitoring.metrics_port"}
 """Port name -> the configuration key that sets it."""
@@ -32,6 +32,12 @@ def refuse_plan(plan: ServicePlan, options: AdminHttpOptions) -> None:
         ReverseProxy(options).check(["/metrics", *(route.path for route in ROUTES)])
     if plan.authenticated or serves_anybody(plan.config, options):
         return
+    if options.allowed_hosts and not options.proxy_authenticates:
+        raise ConfigError(
+            "expected security.authentication, because every client of the proxy would be an administrator: configure "
+            "it, or set proxy_authenticates: true if the proxy admits only administrators",
+            where="plugins.options.admin-http.allowed_hosts",
+        )
     for name, endpoint in (("http", plan.http), ("metrics", plan.metrics)):
         if endpoint is not None and is_address(endpoint.host):
             refuse_exposure(endpoint, SETTINGS[name])
@@ -39,7 +45,7 @@ def refuse_plan(plan: ServicePlan, options: AdminHttpOptions) -> None:
 
 def refuse_exposure(bound: Endpoint, setting: str) -> None:
     """Raise `ConfigError` for an address that others can reach."""
-    if not is_loopback(bound):
+    if not is_loopback(bound.host):
         raise ConfigError(
             f"expected a loopback address, because no authentication is configured, got {bound}: listen on 127.0.0.1, "
             "configure security.authentication, or set its method to none if the network is trusted",
@@ -55,7 +61,7 @@ def _method(config: Mapping[str, Json]) -> Json:
 
 def allowed_hosts(bound: Endpoint, *names: str) -> frozenset[str] | None:
     """Return the host names allowed for a loopback address, `names` among them. For other addresses None: any."""
-    if not is_loopback(bound):
+    if not is_loopback(bound.host):
         return None
     address = f"[{bound.host}]" if ":" in bound.host else bound.host
     return LOCAL_NAMES | {address, *map(str.lower, names)}

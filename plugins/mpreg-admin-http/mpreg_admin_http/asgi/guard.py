@@ -1,4 +1,4 @@
-"""ASGI middleware before every route: checks host and origin, counts and audits responses, cancels at shutdown."""
+"""ASGI middleware before every route: checks TLS, host and origin, counts and audits responses, cancels at shutdown."""
 
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -7,11 +7,13 @@ from types import TracebackType
 from typing import Protocol, Self
 
 import anyio
+from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from mpreg_admin_http.asgi.audit import Audit
-from mpreg_admin_http.asgi.browser import is_foreign
+from mpreg_admin_http.asgi.browser import OWN_SITE, Sites
 from mpreg_admin_http.asgi.call import headers_of
+from mpreg_admin_http.asgi.encryption import Encryption
 from mpreg_admin_http.asgi.errors import HttpError, error_response
 from mpreg_admin_http.asgi.reverse_proxy import NO_PROXY, ReverseProxy
 from mpreg_admin_http.bounds import CONNECTIONS_MAX, HEALTH_PATHS
@@ -42,7 +44,8 @@ class Guard:
     `hosts` are the allowed names in the `Host` header, or None for any. On loopback only local names are allowed: else
     a page from anywhere could point its own name at 127.0.0.1 and have a browser read this node (DNS rebinding).
 
-    `proxy` describes a reverse proxy in front.
+    `proxy` describes a reverse proxy in front. `sites` and `encryption` are the rules for web pages and for plain
+    connections. The `plain_paths` need no TLS.
 
     `counted` gets the responses by status, and the evicted connections. `running` makes the cancel scope of a request.
     """
@@ -54,7 +57,13 @@ class Guard:
         counted: Counter[CounterKey] | None = None,
         audit: Audit | None = None,
         proxy: ReverseProxy = NO_PROXY,
+        sites: Sites = OWN_SITE,
+        encryption: Encryption = Encryption(),  # noqa: B008 - it is frozen
+        plain_paths: AbstractSet[str] = HEALTH_PATHS,
     ) -> None:
+        self._sites = sites
+        self._encryption = encryption
+        self._plain_paths = plain_paths
         self._app = app
         self._counted = Counter() if counted is None else counted
         self._audit = audit
@@ -70,12 +79,15 @@ class Guard:
         if scope["type"] != "http":
             await send({"type": "websocket.close"})
             return
-        started, client = False, scope["client"]
+        started, client, headers = False, scope["client"], headers_of(scope)
 
         async def note_start(message: Message) -> None:
             nonlocal started
             if not started:
                 started = True
+                if cors := self._sites.cors(headers.get):
+                    added = ((name.lower().encode(), value.encode()) for name, value in cors)
+                    message["headers"] = [*message["headers"], *added]
                 self._counted["mpreg_http_answers_total", (("status", str(message["status"])),)] += 1
                 if self._audit is not None:
                     self._audit.note(scope, message["status"])
@@ -86,12 +98,15 @@ class Guard:
                 self.connections.on_sent(client)
 
         redirect = self._proxy.strip_prefix(scope) if self._proxy.prefix else None
-        refusal = self._refusal(scope["method"], scope["path"], headers_of(scope))
+        refusal = self._refusal(scope, headers)
         if refusal is not None:
             await error_response(refusal)(scope, receive, note_start)
             return
         if redirect is not None:
             await redirect(scope, receive, note_start)
+            return
+        if granted := self._sites.preflight(scope["method"], headers.get):
+            await Response(status_code=204, headers=dict(granted))(scope, receive, note_start)
             return
 
         if scope["path"] in HEALTH_PATHS:
@@ -119,7 +134,10 @@ class Guard:
         for scope in tuple(self._open):
             scope.cancel()
 
-    def _refusal(self, method: str, path: str, headers: Mapping[str, str]) -> MpregError | None:
+    def _refusal(self, scope: Scope, headers: Mapping[str, str]) -> MpregError | None:
+        path, (client, _) = scope["path"], scope["client"] or ("", 0)
+        if scope["scheme"] != "https" and (why := self._encryption.refusal(client)) and path not in self._plain_paths:
+            return HttpError("forbidden", why)
         if "transfer-encoding" in headers and "content-length" in headers:  # RFC 9112, section 6.1
             message = "expected Content-Length or Transfer-Encoding, got both"
             return HttpError("invalid", message, where="headers", headers={"connection": "close"})
@@ -130,9 +148,8 @@ class Guard:
             message = f"expected a request to one of {', '.join(sorted(self._hosts))}, got host {host[:100]!r}"
             return HttpError("wrong_host", f"{message}: add a proxy's name to plugins.options.admin-http.allowed_hosts")
         self._last_valid_host = host
-        if is_foreign(method, headers, self._proxy.hosts):
-            where = headers.get("origin", "another site")
-            return HttpError("forbidden_origin", f"a page of {where[:100]!r} may not call this node")
+        if why := self._sites.refusal(scope["method"], headers.get):
+            return HttpError("forbidden_origin", why)
         return None
 
 

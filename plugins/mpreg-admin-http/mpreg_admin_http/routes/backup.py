@@ -13,6 +13,7 @@ from mpreg_client.federation import LOCKS
 from mpreg_client.wire.jobs import CopiedJob
 from mpreg_core import CatchUp, Json, Scope
 from mpreg_core.limits import NAME_CHARACTERS_MAX
+from mpreg_node.security.record import AccessRules
 
 Natural = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 JobNumber = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
@@ -35,17 +36,19 @@ class RestoreBody(Input, frozen=True):
     """A step of a restore. `begin` gives the `epoch` that all further steps name.
 
     `put` writes `keys`: the scope, the path and the version of each, as a line of the copy has them. `end` says by
-    `source` what the pool was restored from. `jobs` puts the `jobs` of a line, with its `memory`. `check` changes
-    nothing: it refuses the `keys` and `jobs` that those steps would refuse.
+    `source` what the pool was restored from. `jobs` puts the `jobs` of a line, with its `memory`. `access`
+    puts the revocations and the roles of the line `access` in force at all nodes. `check` changes nothing:
+    it refuses the `keys` and `jobs` that those steps would refuse.
     """
 
     pool: Name
-    step: Literal["check", "begin", "put", "end", "jobs"]
+    step: Literal["check", "begin", "put", "end", "jobs", "access"]
     epoch: Natural = 0
     keys: tuple[tuple[Scope, str, bytes], ...] = ()
     source: Json = None
     jobs: tuple[JobRow, ...] = ()
     memory: str = ""
+    access: tuple[AccessRules, ...] = ()
 
 
 class RestoreAnswer(Struct, frozen=True):
@@ -110,6 +113,10 @@ async def restore(call: Call[Nothing, RestoreBody]) -> RestoreAnswer:
     if body.step == "check":
         needs = await backup.check(body.pool, body.keys, body.memory, body.jobs)
         return RestoreAnswer(body.epoch, needs=needs, other_bindings=backup.other_bindings(body.pool, body.keys))
+    if body.step == "access":
+        for rules in body.access:
+            await call.node.feature("security").changes.restore(rules)
+        return RestoreAnswer(body.epoch)
     if body.step == "begin":
         return RestoreAnswer(await backup.begin(body.pool))
     if body.step == "put":

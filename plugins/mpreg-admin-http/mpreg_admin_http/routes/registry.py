@@ -30,6 +30,7 @@ from mpreg_core import (
     ProxyOptions,
 )
 from mpreg_node import registry_status as registry_status_of
+from mpreg_node.api.access.registration_access import registrant_of
 from mpreg_node.api.running_node import RunningNode
 
 
@@ -90,7 +91,8 @@ def _cluster(call: Call[Nothing, ClusterBody]) -> Cluster:
 
 
 async def register(call: Call[Nothing, ClusterBody]) -> Cluster:
-    return await call.node.register(_cluster(call))
+    instance = msgspec.structs.replace(_cluster(call), registrant=registrant_of(call.access))
+    return (await call.node.register(instance)).redacted()
 
 
 async def deregister(call: Call[Nothing, Nothing]) -> DeregisteredAnswer:
@@ -99,15 +101,15 @@ async def deregister(call: Call[Nothing, Nothing]) -> DeregisteredAnswer:
 
 
 async def heartbeat(call: Call[Nothing, HeartbeatBody]) -> Cluster:
-    return await call.node.heartbeat(call.path["id"], **msgspec.structs.asdict(call.body))
+    return (await call.node.heartbeat(call.path["id"], **msgspec.structs.asdict(call.body))).redacted()
 
 
 async def begin_maintenance(call: Call[Nothing, MaintenanceBody]) -> Cluster:
-    return await call.node.maintenance(call.path["id"], call.body.reason)
+    return (await call.node.maintenance(call.path["id"], call.body.reason)).redacted()
 
 
 async def end_maintenance(call: Call[Nothing, Nothing]) -> Cluster:
-    return await call.node.maintenance(call.path["id"], None)
+    return (await call.node.maintenance(call.path["id"], None)).redacted()
 
 
 async def discover(call: Call[DiscoverQuery, Nothing]) -> DiscoverAnswer:

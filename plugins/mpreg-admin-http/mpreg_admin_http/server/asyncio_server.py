@@ -18,6 +18,7 @@ from mpreg_admin_http import bounds
 from mpreg_admin_http.asgi.guard import Guard
 from mpreg_admin_http.server.protocol import Dispatcher, HttpConnection
 from mpreg_core import Tls
+from mpreg_core.sockets import begins_handshake
 
 _log = logging.getLogger("mpreg_admin_http.asyncio_server")
 
@@ -93,11 +94,13 @@ class _Server:
             connection = HttpConnection(self._config, self.state, self._dispatcher)
             try:
                 bounds.end_if_unread(accepted)
+                with anyio.fail_after(bounds.HEAD_S):
+                    tls = self._tls if self._tls is not None and await begins_handshake(accepted) else None
                 transport, _ = await self._loop.connect_accepted_socket(
                     lambda: connection,
                     accepted,
-                    ssl=self._tls.incoming("routing") if self._tls else None,  # the certificate may be renewed
-                    ssl_handshake_timeout=bounds.HEAD_S if self._tls else None,
+                    ssl=tls.incoming("routing") if tls else None,  # the certificate may be renewed
+                    ssl_handshake_timeout=bounds.HEAD_S if tls else None,
                 )
             except Exception as error:
                 if not isinstance(error, OSError):  # an OSError is a disconnect, or a failed handshake
@@ -105,6 +108,9 @@ class _Server:
                 error.__traceback__ = None  # breaks a cycle that holds asyncio's TLS buffer of 256 KB
                 accepted.close()
                 return
+            except BaseException:  # it was evicted before its first byte
+                accepted.close()
+                raise
             try:
                 await connection.lost
             finally:

@@ -8,7 +8,6 @@ import asyncio
 import errno
 import socket
 from collections.abc import Awaitable, Callable
-from ipaddress import ip_address
 
 import anyio
 from anyio.abc import TaskStatus
@@ -59,11 +58,6 @@ def endpoint_of(sock: socket.socket) -> Endpoint:
     """Return the endpoint on which a socket listens."""
     host, port = sock.getsockname()[:2]
     return Endpoint(host, port)
-
-
-def is_loopback(endpoint: Endpoint) -> bool:
-    """True if only this machine can reach a bound endpoint."""
-    return ip_address(endpoint.host.partition("%")[0]).is_loopback
 
 
 async def serve(

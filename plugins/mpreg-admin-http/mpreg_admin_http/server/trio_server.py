@@ -21,7 +21,7 @@ from hypercorn.utils import ClientDisconnectedError
 from mpreg_admin_http import bounds
 from mpreg_admin_http.asgi.guard import Guard
 from mpreg_core import Tls
-from mpreg_core.sockets import certificate_of
+from mpreg_core.sockets import HANDSHAKE, certificate_of
 
 _log = logging.getLogger("mpreg_admin_http.trio_server")
 
@@ -100,14 +100,14 @@ class _Server:
             with self._limiter.hold(address, stream.socket.close):
                 state: Any = {"certificate": None}
                 secured: trio.SocketStream | trio.SSLStream[trio.SocketStream] = stream
-                if self._tls is not None:
-                    secured = trio.SSLStream(stream, self._tls.incoming("routing"), server_side=True)
-                    with trio.fail_after(bounds.HEAD_S):
+                with trio.fail_after(bounds.HEAD_S):
+                    if self._tls is not None and await stream.socket.recv(1, socket.MSG_PEEK) == HANDSHAKE:
+                        secured = trio.SSLStream(stream, self._tls.incoming("routing"), server_side=True)
                         await secured.do_handshake()
-                    state["certificate"] = certificate_of(secured._ssl_object)
+                        state["certificate"] = certificate_of(secured._ssl_object)
                 await TCPServer(self._app, self._config, self._context, state, cast("Any", _NoHalfClose(secured)))
         except OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError:
-            # The client has disconnected, was evicted, or does not speak TLS.
+            # The client has disconnected, was evicted, or failed the handshake.
             await trio.aclose_forcefully(stream)
         except Exception:
             _log.warning("a connection broke", exc_info=True, extra={"event": "HttpBroke"})

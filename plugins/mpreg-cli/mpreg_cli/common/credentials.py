@@ -7,9 +7,11 @@ verify the node. A wrong option is an error at once.
 
 import json
 import os
+import socket
 import ssl
 import time
 from base64 import urlsafe_b64decode
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -17,9 +19,10 @@ import typer
 
 from mpreg_cli.program.exits import say
 from mpreg_cli.program.text import clean
-from mpreg_client.connection.environment import default_tls, default_token
+from mpreg_client.connection.environment import check_plain_token, default_tls, default_token
 from mpreg_client.connection.reloading import ReloadingContext, TlsFiles
 from mpreg_core.errors import ConfigError
+from mpreg_core.names import is_loopback
 
 
 class Credentials(NamedTuple):
@@ -90,9 +93,12 @@ def usable_tls(
 
 
 class CredentialSource:
-    """The credentials for the HTTP API. The arguments come from options. Raises `typer.BadParameter`."""
+    """The credentials for the HTTP API at `host`. The rest comes from options. Raises `typer.BadParameter`."""
 
-    def __init__(self, token: str, ca: str = "", cert: str = "", key: str = "", *, is_https: bool) -> None:
+    def __init__(self, token: str, ca: str = "", cert: str = "", key: str = "", *, host: str, is_https: bool) -> None:
+        addresses = [host] if is_https or is_loopback(host) else _addresses(host)
+        self.is_local = all(map(is_loopback, addresses))
+        self._exposure = None if is_https else _exposure(addresses)
         try:
             self._token = TokenSource(token.strip(), cert, for_http=True)
             self._tls, self._tls_problem = usable_tls(ca, cert, key, for_https=True) if is_https else (None, None)
@@ -103,7 +109,8 @@ class CredentialSource:
 
     def current(self) -> Credentials:
         """Read what has changed."""
-        return Credentials(self._token.current(), self._tls.current() if self._tls else None)
+        token = self._token.current()
+        return Credentials("" if token and self._exposure else token, self._tls.current() if self._tls else None)
 
     def require_tls(self) -> None:
         """Raise `typer.BadParameter` if a TLS file was left out."""
@@ -116,6 +123,27 @@ class CredentialSource:
             raise _wrong_use(self._token.problem)
         if not self._token.current():
             self.require_tls()
+        elif self._exposure is not None:
+            raise _wrong_use(self._exposure)
+
+
+def _exposure(addresses: Sequence[str]) -> ConfigError | None:
+    """Return why a token is kept back: it would cross a network in plain text."""
+    try:
+        for address in addresses:
+            check_plain_token(address, "use https:// in --api or MPREG_API, with MPREG_CA_FILE")
+    except ConfigError as error:
+        return error
+    return None
+
+
+def _addresses(host: str) -> list[str]:
+    """Return the addresses of a host, or its name if only a proxy may know them. 0.0.0.0 leads to loopback."""
+    try:
+        found = [str(address[0]) for *_, address in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+    except OSError, ValueError:
+        return [host]
+    return [address for address in found if address not in ("0.0.0.0", "::")]
 
 
 def _wrong_use(error: ConfigError) -> typer.BadParameter:

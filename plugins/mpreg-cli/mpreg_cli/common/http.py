@@ -5,7 +5,6 @@ import re
 import socket
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
@@ -74,10 +73,11 @@ class NodeHttp:
         if url == API_URL and not _has_ipv4_loopback():
             url = API_URL_V6
         self.url = (url if "://" in url else f"http://{url}").rstrip("/")
-        self._is_local = _is_loopback(_host(self.url))
+        host = _host(self.url)
         self._is_https = urlsplit(self.url).scheme == "https"
         self._has_responded = False
-        self._source = CredentialSource(token, *tls_files, is_https=self._is_https)
+        self._source = CredentialSource(token, *tls_files, host=host, is_https=self._is_https)
+        self._is_local = self._source.is_local
         self._credentials = self._source.current()
         self._client = self._new_client(self._credentials)
 
@@ -362,10 +362,3 @@ def _has_ipv4_loopback() -> bool:
     except OSError:
         return False
     return True
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

@@ -1,4 +1,4 @@
-"""The file of a backup: lines of JSON. A header, then parts with keys and jobs, and the SHA-256 of all lines before."""
+"""The file of a backup: lines of JSON. A header, then access rules, keys and jobs, and the SHA-256 of all before."""
 
 import json
 import os
@@ -121,7 +121,7 @@ class CheckedBackup:
         self.copy = Copy(**{name: self.header[name] for name in ("pool", "node", "taken", "complete")}, **end)
 
     def parts(self, kind: str) -> Iterator[dict[str, Any]]:
-        """Yield the `keys` or the `jobs`, in parts that fit into a request. Ends the program if they have changed."""
+        """Yield the `keys`, `jobs` or `access`, in parts that fit into a request. Exits if they have changed."""
         for its_kind, offset, length, checksum in self._lines:
             if its_kind == kind:
                 if crc32(line := os.pread(self._kept.fileno(), length, offset)) != checksum:

@@ -44,7 +44,7 @@ def command(
         if not copy.complete:
             say(f"mpreg: a quorum or a member was missing at this backup, so it may lack keys; it has {copy.total}")
         _check_members(node, copy.pool)
-        _report_origin(node, backup)
+        is_ours = _is_of_this_federation(node, backup)
         with waiting(f"checking {file}"):
             removed = _check_content(node, backup)
         for queue, pattern in removed:
@@ -52,6 +52,8 @@ def command(
         sure(f"Restore {copy.pool} to the backup of {copy.taken}? All newer data is lost.", yes=yes)
         with waiting(f"restoring {copy.pool}"):
             try:
+                for part in backup.parts("access") if is_ours else ():  # first, so that no revoked caller gets the data
+                    _step(node, copy.pool, "access", **part)
                 epoch = _restore(node, backup)
             except BaseException as error:
                 if not (isinstance(error, Refused) and error.code == "conflict"):
@@ -61,6 +63,8 @@ def command(
             _step(node, copy.pool, "put", epoch=epoch)  # it is refused if another restore has replaced any key
     jobs = f" and {copy.jobs} jobs" if copy.jobs else ""
     say(f"mpreg: {copy.pool} is restored to the backup of {copy.taken}, with {copy.total} keys{jobs}")
+    if is_ours:
+        say(f"mpreg: revocations and roles from after {copy.taken} are missing if all disks were lost: set them again")
     failed = [name for name, why in others.items() if why == "failed"]
     if failed:
         say(f"mpreg: unreachable members restore the backup when they return: {', '.join(failed)}")
@@ -89,11 +93,15 @@ def _check_members(node: NodeHttp, pool: str) -> None:
         )
 
 
-def _report_origin(node: NodeHttp, backup: CheckedBackup) -> None:
-    """Report a backup of another federation. It is not refused, because that is how data moves to a new one."""
+def _is_of_this_federation(node: NodeHttp, backup: CheckedBackup) -> bool:
+    """A backup of another federation is reported, but not refused, because that is how data moves to a new one."""
     origin = backup.header.get("federation")
     if origin and origin != (here := node.get("/api/status")["node"]["federation"]):
         say(clean(f"mpreg: the backup is of the federation {origin!r}, and this node is in {here!r}"))
+        if any(backup.parts("access")):
+            say("mpreg: its revocations and roles are not restored here: set those that you need with `mpreg security`")
+        return False
+    return True
 
 
 def _step(node: NodeHttp, pool: str, name: str, **more: Any) -> Any:

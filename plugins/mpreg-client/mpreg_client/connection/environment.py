@@ -9,12 +9,16 @@ from secrets import token_hex
 
 from mpreg_client.connection.reloading import ReloadingContext, TlsFiles
 from mpreg_core.errors import ConfigError
+from mpreg_core.names import is_loopback
 from mpreg_core.text_files import read_text_file
 
 TLS_VARIABLES = ("MPREG_CA_FILE", "MPREG_CERT_FILE", "MPREG_KEY_FILE", "MPREG_CRL_FILE")
 """The arguments of `tls_context`, in their order."""
 
 CLIENT_VARIABLES = ("MPREG_HUBS", "MPREG_TOKEN", "MPREG_TOKEN_FILE", *TLS_VARIABLES)
+
+ENCRYPTED_VARIABLE = "MPREG_NETWORK_IS_ENCRYPTED"
+"""Allows tokens without TLS. A node reads it as its key `security.network_is_encrypted`."""
 
 TOKEN_FILE_BYTES_MAX = 64 * 1024
 
@@ -46,6 +50,15 @@ def default_token(cert_file: str = "") -> str | Callable[[], str]:
         return token
     path = Path(file).absolute()
     return lambda: read_text_file(path, TOKEN_FILE_BYTES_MAX).strip()
+
+
+def check_plain_token(address: str, remedy: str) -> None:
+    """Raise `ConfigError` unless a token may go to an address without TLS. `remedy` says how to use TLS."""
+    if not (is_loopback(address) or _read(ENCRYPTED_VARIABLE).lower() in ("1", "true", "yes", "on")):
+        raise ConfigError(
+            f"expected TLS for a token to another machine, so none was sent to {address}: {remedy}; "
+            f"on a network that is encrypted by other means, set {ENCRYPTED_VARIABLE}=true"
+        )
 
 
 def default_tls(

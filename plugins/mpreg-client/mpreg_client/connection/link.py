@@ -20,6 +20,7 @@ from anyio.abc import TaskGroup
 from msgspec import Struct
 
 from mpreg_client.connection.clock_offset import ClockOffset
+from mpreg_client.connection.environment import check_plain_token
 from mpreg_client.connection.reloading import files_of
 from mpreg_client.connection.remedies import explain, remedy_of
 from mpreg_client.flow_control.call_windows import CallWindows
@@ -146,7 +147,7 @@ class Link:
         shortcut_to: str = "",
         home: str = "",
     ) -> Link:
-        """Connect and send `ClientHello`. Raises `BrokenLinkError`, `WrongVersionError`, or the hub's refusal.
+        """Connect and send `ClientHello`. Raises `BrokenLinkError`, `ConfigError`, or the hub's refusal.
 
         The address of a shortcut may lead to another machine from here. So only the hub `shortcut_to` gets the token.
         """
@@ -158,6 +159,8 @@ class Link:
         link.name, link.address = name, (host, port)
         hint = MAYBE_TLS if tls is None else MAYBE_REVOKED
         try:
+            if token and tls is None:
+                check_plain_token(_peer_of(connected), "name the federation's CA by ca_file or MPREG_CA_FILE")
             padding = bytes(PADDING_BYTES if shortcut_to else 0)
             if shortcut_to and await link._exchange(Ping(True, padding), hint) != Pong(False, shortcut_to, padding):
                 raise BrokenLinkError(f"another program listens at {Endpoint(host, port)}")
@@ -478,6 +481,13 @@ async def _connect(to: Endpoint, federation: str, tls: SSLContext | None) -> soc
         secured.close()
         raise
     return secured
+
+
+def _peer_of(connected: socket.socket) -> str:
+    try:
+        return endpoint_of(connected.getpeername()).host
+    except OSError as error:
+        raise BrokenLinkError(reason_of(error)) from error
 
 
 async def _connect_again(primary: socket.socket, federation: str, tls: SSLContext | None) -> socket.socket:

@@ -2,8 +2,6 @@
 
 import re
 from collections.abc import Iterator
-from contextlib import suppress
-from ipaddress import ip_address
 from itertools import chain
 from urllib.parse import urlsplit
 
@@ -12,6 +10,7 @@ from msgspec import json
 from mpreg_client.wire.arguments import check_concurrency
 from mpreg_core import limits
 from mpreg_core.api.clusters import CLUSTER_STATUSES, MAINTENANCE, Cluster, HealthCheck, ProxyOptions
+from mpreg_core.api.credentials import HIDDEN, redacted_address
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import ZONE
@@ -75,7 +74,9 @@ def _wrong_words(instance: Cluster) -> Wrong:
     for endpoint in instance.endpoints:
         if not (_is_address(endpoint) and _takes_requests(endpoint)):
             expected = f"http://host:port/path or https://..., up to {ENDPOINT_BYTES_MAX} printable ASCII characters"
-            yield "endpoints", expected, f"{endpoint!r:.80}"
+            yield "endpoints", expected, f"{redacted_address(endpoint)!r:.80}"
+        elif endpoint == redacted_address(endpoint) and HIDDEN in endpoint:
+            yield "endpoints", "its credentials, which listings hide", f"{endpoint!r:.80}"
     for name, text in instance.tags.items():
         if not (name and isinstance(name, str) and isinstance(text, str)):
             yield "tags", "a name and a text", f"{name!r:.80}: {text!r:.80}"
@@ -162,11 +163,13 @@ def _wrong_address(field: str, address: str, bytes_max: int) -> Wrong:
     kind, _, rest = address.partition(":")
     if not kind or not rest.strip("/") or not _is_address(address, bytes_max):
         expected = f"an address such as http://host:port/path, of at most {bytes_max} printable ASCII characters"
-        yield field, expected, f"{address!r:.80}"
+        yield field, expected, f"{redacted_address(address)!r:.80}"
+    if kind in ("http", "https") and not _takes_requests(address):
+        yield field, f"{kind}://host:port/path", f"{redacted_address(address)!r:.80}"
     if kind in ("tcp", "grpc", "grpcs"):
         _, _, port = rest.removeprefix("//").partition("/")[0].rpartition(":")
         if not (rest.startswith("//") and port.isdigit() and 0 < int(port) < 1 << 16):
-            yield field, f"{kind}://host:port", f"{address!r:.80}"
+            yield field, f"{kind}://host:port", f"{redacted_address(address)!r:.80}"
 
 
 def check_reason(reason: object) -> None:
@@ -179,27 +182,6 @@ def check_reason(reason: object) -> None:
 def polled(instance: Cluster) -> list[str]:
     """Return the addresses of all health checks of an instance."""
     return [address for address in (instance.check, *(it.address for it in _defined(instance))) if address]
-
-
-def is_reachable(instance: Cluster, hub_host: str, host: str) -> bool:
-    """False if the instance has a loopback address, and `host` is another machine than that of its hub.
-
-    There, the same address would lead to another application.
-    """
-    if host == hub_host or (_is_loopback(host) and _is_loopback(hub_host)):
-        return True
-    for address in (*instance.endpoints, *polled(instance)):
-        with suppress(ValueError):
-            if _is_loopback(urlsplit(address).hostname or ""):
-                return False
-    return True
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return host == "localhost" or ip_address(host).is_loopback or ip_address(host).is_unspecified
-    except ValueError:
-        return False
 
 
 def _is_address(text: str, bytes_max: int = ENDPOINT_BYTES_MAX) -> bool:

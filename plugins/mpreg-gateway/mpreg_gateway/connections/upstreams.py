@@ -1,10 +1,12 @@
-"""The gateway's connections to instances: direct ones where possible, else tunnels. Idle ones are kept for reuse."""
+"""The gateway's connections to instances: direct to those of its own node, else tunnels. Idle ones are kept.
+
+Only an instance's own hub connects to it. From another machine the request would travel in plain text, and the same
+private address may be another server there.
+"""
 
 import time
 from collections.abc import Hashable
 from contextlib import closing, suppress
-from functools import partial
-from ipaddress import ip_address
 
 import anyio
 from anyio.abc import TaskGroup
@@ -19,33 +21,26 @@ from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.tunnels.calls import RelayError
 from mpreg_node import Ticket
 
-RELAYED_S = 30.0
-"""An instance that only its hub could reach is tried directly again after this time, in the background."""
-
-FORGET_S = 10 * RELAYED_S
+FORGET_S = 300.0
 
 ACCEPT_S, RETEST_S = 0.1, 30.0
 """A server that takes longer to notice a connection may be blocked by another. It is then tested again later."""
 
 
 class Upstreams:
-    """Connections by hub and endpoint: the same private address may be another machine in each region."""
+    """Connections by hub and endpoint."""
 
     def __init__(self, api: GatewayApi, streams: Streams, tasks: TaskGroup, options: GatewayOptions) -> None:
-        status = api.access.node.status().node
-        self._id, self._host = status.id, status.routing.rpartition(":")[0].strip("[]")
+        self._id = api.access.node.status().node.id
         self._api, self._streams = api, streams
         self._tasks = tasks
         self._dialer = Dialer(streams)
         self._egress = EgressFilter(api.networks)
         self._options = options
         self._pools: dict[tuple[str, str], Pool] = {}
-        self._relayed: dict[tuple[str, str], float] = {}  # when the direct path last failed
 
     def reuse(self, ticket: Ticket, *, is_repeatable: bool) -> Stream | None:
         """Return an idle connection that is safe for a request, if there is one."""
-        if self._relayed:
-            self._retry_direct(ticket)
         if (pool := self._pools.get((ticket.hub, ticket.endpoint))) is None:
             return None
         now, watched = time.monotonic(), len(pool.witnesses)
@@ -61,28 +56,14 @@ class Upstreams:
     async def connect(self, ticket: Ticket, *, is_raw: bool = False) -> Stream:
         """Open a connection. Raises `ConnectionError`, which is a `RelayError` if the instance may be fine."""
         if ticket.hub == self._id:
-            return await self._dial(ticket, is_raw=is_raw)
-        key = ticket.hub, ticket.endpoint
-        if key not in self._relayed:
-            with suppress(ConnectionError):
-                return await self._dial(ticket, is_raw=is_raw)
-        self._retry_direct(ticket)
+            return await self._dialer.connect(ticket.endpoint, self._egress.allows, is_raw=is_raw)
         options = self._options.at(ticket.proxy)
         idle_s = max(options.idle_timeout, options.timeout)  # the hub cannot tell a wait for the response from a pause
-        stream = await self._api.tunnels.open(self._streams, ticket, idle_s, is_raw=is_raw)
-        self._relayed.setdefault(key, time.monotonic())
-        return stream
-
-    async def _dial(self, ticket: Ticket, *, is_raw: bool = False) -> SocketStream:
-        allows = self._egress.allows if ticket.hub == self._id else partial(self._allows, ticket)
-        return await self._dialer.connect(ticket.endpoint, allows, is_raw=is_raw)
+        return await self._api.tunnels.open(self._streams, ticket, idle_s, is_raw=is_raw)
 
     def keep(self, ticket: Ticket, stream: Stream, kind: Hashable, size: int = 0) -> None:
-        """Keep a connection after a response of some `kind` and `size`, or after none. A needless tunnel is closed."""
+        """Keep a connection after a response of some `kind` and `size`, or after none."""
         key, now = (ticket.hub, ticket.endpoint), time.monotonic()
-        if not isinstance(stream, SocketStream) and key not in self._relayed:
-            stream.close()
-            return
         pool = self._pools.get(key) or self._pools.setdefault(key, Pool(ticket, now, self._options.keep_alive))
         if kind is not None:
             pool.kind, pool.rtt_s = kind, pool.rtt_s or _rtt_s(stream, ticket)
@@ -101,7 +82,6 @@ class Upstreams:
             self._open_ahead(pool, now)
             if now - pool.used > FORGET_S and not pool.idle:
                 del self._pools[key]
-        self._relayed = {key: since for key, since in self._relayed.items() if since > now - FORGET_S}
 
     async def _watch(self, pool: Pool, witness: Idle, until: float) -> None:
         """See whether a server keeps a connection open until some time, and then close it."""
@@ -142,33 +122,6 @@ class Upstreams:
             return True
         return False
 
-    def _retry_direct(self, ticket: Ticket) -> None:
-        key, now = (ticket.hub, ticket.endpoint), time.monotonic()
-        if self._relayed.get(key, now) < now - RELAYED_S:
-            self._relayed[key] = now
-            self._tasks.start_soon(self._probe, ticket)
-
-    async def _probe(self, ticket: Ticket) -> None:
-        with suppress(ConnectionError):
-            stream = await self._dial(ticket)
-            self._relayed.pop((ticket.hub, ticket.endpoint), None)
-            self.keep(ticket, stream, None)
-
-    def _allows(self, ticket: Ticket, address: str) -> bool:
-        """Return True if both nodes allow an address. Loopback at another machine's hub is not this machine."""
-        if _is_local(address) and ticket.hub_host != self._host and not _is_local(ticket.hub_host):
-            return False
-        return self._egress.allows(address) and EgressFilter(ticket.networks).allows(address)
-
 
 def _rtt_s(stream: Stream, ticket: Ticket) -> float:
     return tcp_state(stream.socket).rtt_min_s if isinstance(stream, SocketStream) else ticket.rtt_ms / 1000
-
-
-def _is_local(host: str) -> bool:
-    try:
-        address = ip_address(host.partition("%")[0])
-    except ValueError:
-        return host == "localhost"
-    address = getattr(address, "ipv4_mapped", None) or address
-    return address.is_loopback or address.is_unspecified

@@ -44,6 +44,7 @@ class Client:
         self.keeps_alive = True
         self.lingers = False  # whether the rest of a refused body is worth a long wait
         self.status = 0
+        self.cors = b""  # the lines that let a listed page read the current response
 
     def connection_line(self, *, is_modern: bool) -> bytes:
         """Return the `Connection` line of a response, if it needs one."""
@@ -166,6 +167,8 @@ class Exchange:
         if self._request.prefix:
             self._request.relocate(response)
         fields = client.connection_line(is_modern=request.is_modern)
+        if client.cors and response.header("access-control-allow-origin") is None:  # else the application decides
+            fields += client.cors
         await self._to_client(_head(response, fields + b"Transfer-Encoding: chunked\r\n" * as_chunks) + first)
         while not body.is_complete:
             progress.on_waiting(is_for_instance=True)

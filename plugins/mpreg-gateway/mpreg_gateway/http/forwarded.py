@@ -23,7 +23,7 @@ _BY = re.compile(rb"by=_mpreg([1-9]?)")
 
 
 class Origin(NamedTuple):
-    """The client of a connection. `scheme` is that of the gateway's port."""
+    """The client of a connection. `scheme` is `https` if that has TLS."""
 
     address: bytes
     scheme: bytes

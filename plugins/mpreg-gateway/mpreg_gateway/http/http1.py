@@ -41,7 +41,8 @@ AUTHORITY = re.compile(rb"(?:[\w.~-]{1,300}|\[[0-9A-Fa-f:.]{2,45}\])(?::(\d{0,5}
 """A host, and its port as the group."""
 
 _OPTIONS = {TIMEOUT, KEY, TAGS, PRIORITY, WAIT_FOR_READY}
-_NOTED = HOP_BY_HOP | _OPTIONS | {b"authorization", b"content-length", b"host", b"retry-after"}
+_OF_BROWSERS = {b"origin", b"sec-fetch-site"}
+_NOTED = HOP_BY_HOP | _OPTIONS | _OF_BROWSERS | {b"authorization", b"content-length", b"host", b"retry-after"}
 _ESSENTIAL = frozenset((b"content-length", b"host"))
 _NO_TRAILERS = _NOTED - {b"retry-after"}
 _NO_OPTIONS: frozenset[bytes] = frozenset()

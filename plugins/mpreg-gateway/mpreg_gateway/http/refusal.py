@@ -6,11 +6,13 @@ from math import ceil
 import msgspec
 
 from mpreg_core import GatewayFailure, GatewayResponse
+from mpreg_core.api.clusters import RAW_TUNNELS
 
 STATUS_OF = {
     "malformed": 400,
     "unauthenticated": 401,
     "forbidden": 403,
+    "forbidden_origin": 403,
     "client_timeout": 408,
     "too_large": 413,
     "wrong_host": 421,
@@ -53,8 +55,8 @@ class RefusalError(Exception):
         )
 
 
-def encoded(it: GatewayResponse, refusal: RefusalError | None, connection: bytes, *, has_body: bool = True) -> bytes:
-    """Return the response of a route, or that for a `refusal`. `connection` is its `Connection` line, or empty."""
+def encoded(it: GatewayResponse, refusal: RefusalError | None, further: bytes, *, has_body: bool = True) -> bytes:
+    """Return the response of a route, or that for a `refusal`. It also gets the `further` lines."""
     has_content = it.status not in (204, 304)  # RFC 9112, section 6.3
     fields: dict[str, object] = {"Content-Type": it.content_type, "Content-Length": len(it.body)} if has_content else {}
     fields["X-Content-Type-Options"] = "nosniff"
@@ -64,4 +66,14 @@ def encoded(it: GatewayResponse, refusal: RefusalError | None, connection: bytes
         fields |= {"Retry-After": refusal.retry_after_s} if refusal.status == 503 else _CHALLENGES.get(it.status, {})
     lines = "".join(f"{name}: {value}\r\n" for name, value in (*fields.items(), *it.headers))
     head = f"HTTP/1.1 {it.status} {responses.get(it.status, '')}\r\n{lines}".encode()
-    return b"".join((head, connection, b"\r\n", it.body if has_body and has_content else b""))
+    return b"".join((head, further, b"\r\n", it.body if has_body and has_content else b""))
+
+
+def unread_protocol(service: str) -> RefusalError:
+    """Return the refusal of bytes that the gateway would pass on unread, from a caller that it has authenticated."""
+    return RefusalError(
+        "forbidden",
+        f"expected HTTP/1 or WebSocket for {service!r}, got another protocol, in which a caller could claim to be "
+        "anybody: if the application checks its callers itself, register it without a path, and with the tag "
+        f"{RAW_TUNNELS}=true",
+    )

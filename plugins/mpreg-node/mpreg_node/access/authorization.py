@@ -9,7 +9,7 @@ from msgspec import json
 
 from mpreg_core.api.identity import ROLES, Identity, Role
 from mpreg_core.limits import NAME_CHARACTERS_MAX
-from mpreg_core.names import INTERNAL, PARTS, is_pattern
+from mpreg_core.names import INTERNAL, PARTS, Endpoint, is_pattern
 from mpreg_node.access.grants import VERBS, Grants, Verb, intersection
 from mpreg_node.access.reserved import (
     LOCK_KEYS,
@@ -83,9 +83,10 @@ class Authorization:
         alias, grants = (self.aliases or {}).get(name), self.roles.get(name)
         if grants is None:
             return name, alias
-        # An empty `prioritize` is left out, because nodes of 0.5.0 compare their digests with this one.
+        # An empty `prioritize` and empty limits are left out, because nodes of 0.5.0 compare their digests.
         granted = [each.all for verb, each in grants.by_verb.items() if each.all or verb != "prioritize"]
-        return name, alias, grants.is_enforced, granted
+        limits = (grants.limits.addresses, grants.limits.models)
+        return name, alias, grants.is_enforced, granted, *(limits if any(limits) else ())
 
     def changed_roles(self, before: Authorization) -> set[str]:
         """Return the role names that stand for something else than `before`.
@@ -118,6 +119,17 @@ class Authorization:
                 if grant is not None:
                     return Verdict(least, verbs, name, role, (verb, grant))
         return Verdict(least, verbs, name)
+
+    def is_within_limits(self, roles: Collection[str], services: Iterable[str], claim: Endpoint | str) -> bool:
+        """True if each service may have an address or a model, by one of the roles that may serve it.
+
+        :meta private:
+        """
+        for service in services:
+            serving = [self.roles[it] for it in roles if it in self.roles and self.decide((it,), "serve", service).role]
+            if serving and not any(it.limits.allows(claim) for it in serving):
+                return False
+        return True
 
     def topics(self, roles: Collection[str], pattern: str) -> tuple[str, ...]:
         """Return patterns for exactly those topics of `pattern` that the roles may receive. They may overlap."""

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 from typing import Literal, get_args
 
 from mpreg_client.messages.trie import TopicTrie
+from mpreg_node.access.allowed_claims import Limits
 
 Verb = Literal[
     "call", "serve", "publish", "subscribe", "read", "write", "lock", "count", "enqueue", "dequeue", "prioritize"
@@ -48,7 +49,10 @@ class Prefixes:
 class Grants:
     """What a role may do, by verb. Unless it `is_enforced`, its refusals are only reported."""
 
-    def __init__(self, granted: Mapping[Verb, Iterable[str]], *, is_enforced: bool = True) -> None:
+    def __init__(
+        self, granted: Mapping[Verb, Iterable[str]], *, is_enforced: bool = True, limits: Limits | None = None
+    ) -> None:
+        self.limits = limits or Limits()
         self.is_enforced = is_enforced
         self.by_verb: dict[Verb, Patterns | Prefixes] = {
             verb: (Patterns if verb in PATTERN_VERBS else Prefixes)(granted.get(verb, ())) for verb in VERBS

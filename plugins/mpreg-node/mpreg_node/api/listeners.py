@@ -8,10 +8,11 @@ import anyio
 
 from mpreg_client.runtime.teardown import only
 from mpreg_client.wire.services import ClustersCall
-from mpreg_core.api.clusters import Cluster
+from mpreg_core.api.clusters import Cluster, Registrant
 from mpreg_core.api.node import Check, NodeApi
 from mpreg_core.names import Endpoint
 from mpreg_node.access.enforcement import Access
+from mpreg_node.api.access.registration_access import registrant_of
 from mpreg_node.api.catalog.cache import CatalogCache
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.kernel.context import CounterKey
@@ -39,15 +40,17 @@ class Listener:
         """True if the node accepts requests, and all its services have started. A later outage does not count."""
         return self._node.has_served and self._node.ready()
 
-    async def authorize(self, access: Access, instance: Cluster | str) -> None:
+    async def authorize(self, access: Access, instance: Cluster | str) -> Registrant | None:
         """Raise `ForbiddenError` unless a caller may register an instance, or change the one with this id.
 
+        Register the instance with the result as its `registrant`, or it counts as an operator's.
         It may raise `NotFoundError` for an unknown id, and `UnavailableError` if a hub does not respond.
         """
         call = (
             ClustersCall("deregister", id=instance) if isinstance(instance, str) else ClustersCall("register", instance)
         )
         await self._node.registrations.authorize(access, call)
+        return registrant_of(access)
 
     def check(self, others: Mapping[str, Check]) -> Check:
         """Return its health: degraded while its answers are incomplete, unhealthy while it has none.

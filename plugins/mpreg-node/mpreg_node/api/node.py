@@ -32,10 +32,12 @@ from mpreg_node.api.reload import (
     changed_services,
     moves_services,
     refusals,
+    require_defences,
     waiting,
     waiting_with_tier,
 )
 from mpreg_node.api.running_node import RunningNode, starting_listeners
+from mpreg_node.api.security.file_revocations import FileRevocations
 from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.service import Security
 from mpreg_node.api.shutdown import finish, leave
@@ -155,11 +157,14 @@ class Node:
 
     async def _start(self) -> RunningNode:
         self._backend = "trio" if running_asyncio_loop() is None else "asyncio"
-        self._security = Replica(self._config.node, self._apply_security_record)
+        self._security = Replica(self._config, self._apply_security_record)
         plan = self._plan = self._planned(self._config, is_start=True)
         self._refuse_revoked()
         self._exit.callback(plan.journal.release)  # the start may fail before the driver runs
-        driver, listen = assemble(plan, self._plugins, self._on_occurrences, seed=self._seed)
+        self._file_revocations = FileRevocations(self._config.node, plan.authenticator)
+        driver, listen = assemble(
+            plan, self._plugins, self._on_occurrences, seed=self._seed, lacks_revocations=not self._security.is_known
+        )
         for warning in plan.warnings:
             logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
         traces = self._traces() if is_traced(self._config) else None
@@ -181,7 +186,9 @@ class Node:
         node.keys.restored.compare()  # `node` has missed the `PoolJoined` of the pool that this hub leads
         security = node.features["security"] = Security(node, driver.core.itself, self._security)
         tasks.start_soon(security.run)
+        tasks.start_soon(node.claims.run)
         self._watch_token_files()
+        await self._file_revocations.store(plan.authenticator)
         tasks.start_soon(self._watch_health, node, plan.tls)
         self._exit.push_async_exit(_unless_failed(lambda: leave(driver, self._grace_left_s)))
         self._exit.push_async_exit(_unless_failed(node.keys.give_back))
@@ -272,6 +279,7 @@ class Node:
         """The new plan without what needs a restart; and the keys that do, with the reason."""
         assert self.driver is not None, "the node does not run"
         config = read()
+        require_defences(self._config, config)
         after = written = self._planned(config)
         reasons: dict[Path, str] = {}
         while (found := waiting(self.driver, self._plan, after, owns_log=True)).keys() - reasons.keys():
@@ -297,9 +305,6 @@ class Node:
         for warning in after.warnings:
             if warning not in before.warnings:
                 logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
-        if before.config.security.authentication and not config.security.authentication:
-            text = "security.authentication is gone, so callers need no token; if the file was cut short, reload again"
-            logger.warning(text, extra={"event": "ConfigDoubted"})
         if config.node.drain_timeout != before.config.node.drain_timeout:
             self.grace_s = config.node.drain_timeout
         if config.logging != before.config.logging:
@@ -402,6 +407,7 @@ class Node:
                     authenticator=plan.authenticator and CurrentAuthenticator(node, plan.authenticator),
                     tls=plan.tls,
                     dual_stack=plan.dual_stack,
+                    takes_plain_callers=plan.config.security.takes_plain_callers,
                 )
                 node.listeners.clear()
                 for name in sorted(self._plugins.services):
@@ -479,6 +485,7 @@ class Node:
                 if tls is not None:
                     renew(tls, self._config)
                 self._event_log.tell_health(report, logged_ns)
+            await self._file_revocations.store(self._plan.authenticator)
 
     async def wait_stopped(self) -> None:
         """Wait until a stop is requested, by `NodeApi.shutdown` or over HTTP.

@@ -4,14 +4,16 @@ import socket
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from math import inf
+from typing import Any
 
 from msgspec import structs
 
+from mpreg_core.api.identity import ROLES
 from mpreg_core.ids import Family
 from mpreg_core.sockets import reason_of
 from mpreg_node.assembly import changeable_settings, parts_of, seals_of
-from mpreg_node.config.model import SECTION_OF, NodeConfig
-from mpreg_node.config.problems import ConfigProblems, Path, Problem, dotted, problem_at
+from mpreg_node.config.model import SECTION_OF, AuthorizationSection, NodeConfig
+from mpreg_node.config.problems import ROLES_PATH, ConfigProblems, Origins, Path, Problem, dotted, problem_at
 from mpreg_node.config.values import differing
 from mpreg_node.kernel.bindings import part_of
 from mpreg_node.plan import Plan
@@ -44,13 +46,55 @@ FIXED: Mapping[str, str] = {
     **dict.fromkeys(("recorder.minutes", "recorder.bytes_max"), MADE),
     **dict.fromkeys(("security.tls_enabled", "security.tls_optional"), CONNECTED),
     **dict.fromkeys(("security.gossip_keys_optional", "security.strangers_are_nodes"), CONNECTED),
+    "security.network_is_encrypted": CONNECTED,
 }
 """Key -> why only a restart can change it. All other keys take effect at once, but for those in `_why_fixed`."""
+
+REVOKED: Path = ("security", "authentication", "revoked")
+DEFENCES: tuple[Path, ...] = (
+    REVOKED,
+    ("security", "authentication"),
+    *(("security", "authentication", key) for key in ("audience", "revoked_file")),
+    ("security", "authorization"),
+    ("security", "authorization", "listed_roles_only"),
+    ("security", "crl_file"),
+)
+"""Without one of these keys a node admits more callers. A file that is cut off lacks them, so a reload needs them."""
 
 MACHINES: tuple[Family, ...] = ("failure_detector", "gossip", "routing")
 """Families whose machine may be rebuilt at any time. A consensus engine must keep its promises."""
 
 _TO_TRANSPORT = frozenset((section, key) for section, key, family, _ in HANDED_ON if family == "transport")
+
+
+def require_defences(before: NodeConfig, after: NodeConfig) -> None:
+    """Raise `ConfigProblems` if a file that is read again has lost a defence. `false` and `[]` turn one off."""
+    limits = (
+        (*ROLES_PATH, role, key) for role in _value_at(after, ROLES_PATH) or () for key in ("addresses", "models")
+    )
+    for path in (*DEFENCES, *limits):
+        old, new = _value_at(before, path), _value_at(after, path)
+        if old and not new and (new is None or path not in after.origins):
+            why = "is gone, so the file may be cut off: write it again, or restart the node to do without this key"
+            raise ConfigProblems([Problem(after.file, 0, dotted(path), why)])
+    old, new = (_value_at(it, REVOKED) or () for it in (before, after))
+    if old and new and old[-1] not in new and _ends_file(after.origins, (*REVOKED, len(new) - 1)):
+        why = "has lost its last entries, so the file may be cut off: write the list on one line, in [brackets]"
+        raise ConfigProblems([problem_at(REVOKED, why, after.origins)])
+
+
+def _ends_file(origins: Origins, path: Path) -> bool:
+    """True if a value has the last line of its file to itself."""
+    own = origins.get(path)
+    return own is not None and all(
+        it.line < own.line for at, it in origins.items() if at != path and it.file == own.file
+    )
+
+
+def _value_at(section: Any, path: Path) -> Any:
+    for key in path:
+        section = section.get(key) if isinstance(section, Mapping) else getattr(section, str(key), None)
+    return section
 
 
 def waiting(driver: Driver, before: Plan, after: Plan, *, owns_log: bool) -> dict[Path, str]:
@@ -181,7 +225,9 @@ def _credentials(plan: Plan) -> object:
     if settings is not None:
         url = settings.provider_url  # it depends on whether there is a secret
         settings = structs.replace(settings, secret_key=None, previous_secret_keys=(), revoked=(), keys_url=url)
-    return settings, roles.roles_claim if roles is not None else ()
+    roles = roles or AuthorizationSection()
+    has_provider = settings is not None and bool(settings.keys_file or settings.keys_url)
+    return settings, roles.roles_claim, has_provider and roles.listed.intersection(ROLES)
 
 
 def _secrets(plan: Plan) -> set[str]:

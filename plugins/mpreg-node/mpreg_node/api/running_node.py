@@ -99,6 +99,7 @@ from mpreg_core.limits import NAME_CHARACTERS_MAX, STREAMS_OPEN_MAX
 from mpreg_core.units import ns
 from mpreg_node.access.enforcement import Access
 from mpreg_node.api.access.key_access import RoleHistory
+from mpreg_node.api.access.team_claims import TeamClaims
 from mpreg_node.api.catalog.catalog import catalog_of, check_call, once_each
 from mpreg_node.api.catalog.discovery import caller_of, discover_here
 from mpreg_node.api.catalog.instance_fetch import GatherCall, Gathered, InstanceFetcher
@@ -183,7 +184,9 @@ class RunningNode(Federation, NodeApi):
         self._traces = traces
         self.commands = Commands(driver)
         self.fetcher = InstanceFetcher(self._core, self.commands)
-        self.registrations = Registrations(driver, self.commands, self.fetcher)
+        self.claims = TeamClaims(self, self._core, lambda: self.catalog_cache)
+        driver.handlers.admitted_models = self.claims.admitted_models
+        self.registrations = Registrations(driver, self.commands, self.fetcher, self.claims)
         self._events = events
         events.on_change = self._on_listeners
         self._on_listeners()

@@ -23,7 +23,6 @@ from mpreg_core.units import NS_PER_MS, seconds
 from mpreg_node.api.catalog.discovery import named
 from mpreg_node.crdt.value import decode_value
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.registry.health import redacted
 from mpreg_node.features.requests.lifecycle.frames import FlowKey
 from mpreg_node.features.requests.routing.next_hop import NextHop
 from mpreg_node.features.state.decisions import Decree
@@ -183,7 +182,7 @@ class NodeViews:
 
     def clusters(self) -> Sequence[Cluster]:
         return [
-            structs.replace(redacted(each), services=named(each.services)) for each in self._core.registry.instances()
+            structs.replace(each.redacted(), services=named(each.services)) for each in self._core.registry.instances()
         ]
 
     def route(self, to: str, policy: Policy = "optimal") -> RouteView:

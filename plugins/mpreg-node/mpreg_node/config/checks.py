@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 
 from mpreg_core.errors import ConfigError, did_you_mean
 from mpreg_core.limits import TAG_BYTES_MAX, TAGS_MAX
-from mpreg_core.names import is_id, tier_name
+from mpreg_core.names import is_id, is_loopback, tier_name
 from mpreg_node.config.decode import Decoder, field_types, shown
-from mpreg_node.config.endpoints import is_ipv6, is_loopback, parse_endpoint
+from mpreg_node.config.endpoints import is_ipv6, parse_endpoint
 from mpreg_node.config.model import AuthenticationSection, NetworkSection, NodeConfig
 from mpreg_node.config.problems import ID_FORM, Path, Problem, Report, problem_at
 from mpreg_node.config.requirements import parse_requirement
@@ -38,7 +38,6 @@ def advise(config: NodeConfig) -> list[Problem]:
         _short_timeout,
         _manual_voting,
         _half_secured,
-        _plain_provider,
         _outside_roles,
         advise_on_roles,
     )
@@ -216,6 +215,8 @@ def _provider(config: NodeConfig, report: Report) -> None:
     if not is_url:
         got = shown(authentication.provider_url, False)
         report(_provider_key(authentication), f"expected a URL such as https://login.example.com/keys, got {got}")
+    elif url.scheme == "http" and not (is_loopback(url.hostname or "") or config.security.network_is_encrypted):
+        report(_provider_key(authentication), "expected https, because anyone on the path could replace these keys")
 
 
 def _provider_key(authentication: AuthenticationSection) -> Path:
@@ -229,7 +230,7 @@ def _roles(config: NodeConfig, report: Report) -> None:
     path = ("security", "authorization", "listed_roles_only")
     if not roles.rbac_enabled:
         report(path, "rbac_enabled is false, so every token has full access: remove one of the two keys")
-    elif not (roles.admin_roles or roles.operator_roles or roles.viewer_roles or roles.roles):
+    elif not roles.listed:
         report(path, "expected a name in roles, admin_roles, operator_roles or viewer_roles, or no token is accepted")
 
 
@@ -279,25 +280,14 @@ def _half_secured(config: NodeConfig, report: Report) -> None:
         report(("security", "strangers_are_nodes"), why)
 
 
-def _plain_provider(config: NodeConfig, report: Report) -> None:
-    authentication = config.security.authentication
-    if authentication is None or authentication.method != "jwt":
-        return
-    plain = re.match(r"http://\[?([^/\]]*?)\]?(?::[0-9]+)?(?:/|$)", authentication.provider_url or "")
-    if plain and not is_loopback(plain[1]):
-        report(_provider_key(authentication), "anyone on the network path can replace these keys: use https")
-
-
 def _outside_roles(config: NodeConfig, report: Report) -> None:
     authentication, roles = config.security.authentication, config.security.authorization
     if authentication is None or authentication.method != "jwt":
         return
     if authentication.keys_file is None and authentication.provider_url is None:
         return
-    if roles is None or not roles.listed_roles_only:
-        who = "every token" if roles and not roles.rbac_enabled else "a token with the role `admin`"
-        report(
-            ("security", "authentication", "keys_file") if authentication.keys_file else _provider_key(authentication),
-            f"{who} of this issuer has admin access here: list your roles in security.authorization, and set "
-            "listed_roles_only: true",
-        )
+    path = ("security", "authentication", "keys_file") if authentication.keys_file else _provider_key(authentication)
+    if roles is not None and not roles.rbac_enabled:
+        report(path, "every token of this issuer has admin access here: remove rbac_enabled, and list your roles")
+    elif roles is None or not roles.listed:
+        report(path, "no token of this issuer has a role here: list your roles in security.authorization")

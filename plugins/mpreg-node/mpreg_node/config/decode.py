@@ -15,6 +15,7 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
 import msgspec
 from msgspec import Meta, Struct
 
+from mpreg_core.api.credentials import HIDDEN as HIDDEN
 from mpreg_core.errors import did_you_mean
 from mpreg_core.names import Tier, TierName, stored_tier
 from mpreg_node.config.placeholders import why_no_secret
@@ -23,9 +24,6 @@ from mpreg_node.config.quantities import advice, parse_quantity, plain_bound, un
 
 SECRET = {"secret": True}
 """`Meta(extra=SECRET)` on a field's type keeps its value out of all output."""
-
-HIDDEN: Final = "***"
-"""Replacement of a secret in output."""
 
 FAILED: Final = object()
 """Result of `Decoder.value` after it has reported an error."""

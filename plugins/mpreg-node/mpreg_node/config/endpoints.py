@@ -29,14 +29,6 @@ def is_ipv6(text: str) -> bool:
         return False
 
 
-def is_loopback(host: str) -> bool:
-    """True for `localhost` and for a loopback address."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
-
-
 def is_host(text: str) -> bool:
     """True for the name or the address of one machine."""
     try:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from mpreg_client.connection.environment import CLIENT_VARIABLES
+from mpreg_client.connection.environment import CLIENT_VARIABLES, ENCRYPTED_VARIABLE
 from mpreg_core.errors import did_you_mean
 from mpreg_node.config.decode import Text, field_types, is_struct
 from mpreg_node.config.model import SECTION_OF, SECTIONS, NodeConfig
@@ -21,6 +21,7 @@ VARIABLES: dict[str, Path] = {
     "MPREG_MAX_REGIONAL_HUBS": ("hubs", "max_regional_hubs"),
     "MPREG_MAX_CHILD_HUBS": ("hubs", "max_child_hubs"),
     "MPREG_MAX_CLUSTERS": ("hubs", "max_clusters"),
+    ENCRYPTED_VARIABLE: ("security", "network_is_encrypted"),
 }
 """Variable -> key. Every other key is `MPREG_<SECTION>__<KEY>`."""
 

@@ -10,7 +10,6 @@ from typing import Any, cast
 
 import msgspec
 
-from mpreg_core.api.identity import ROLES
 from mpreg_core.ids import Family, PoolTier
 from mpreg_node.config.checks import advise, check
 from mpreg_node.config.decode import Decoder, Text, field_types, kind_of, unknown_key
@@ -169,7 +168,6 @@ def _decode(layers: _Layers, env: Mapping[str, str], warnings: tuple[Problem, ..
         else:
             decoder.problem((key,), unknown_key(key, list(SECTIONS)))
     config = with_node_defaults(NodeConfig(**values, origins=layers.origins, file=layers.file), env)
-    config = _with_listed_roles(config, layers.tree)
     config = msgspec.structs.replace(
         config, warnings=(*warnings, *advise(config), *empty_grants(layers.tree, layers.origins))
     )
@@ -185,21 +183,6 @@ def _decode(layers: _Layers, env: Mapping[str, str], warnings: tuple[Problem, ..
         open_to_all = msgspec.structs.replace(config.security, gossip_keys=(), strangers_are_nodes=True)
         config = msgspec.structs.replace(config, security=open_to_all)  # that there are no keys is no other problem
     return config, sorted(set(problems))
-
-
-def _with_listed_roles(config: NodeConfig, tree: Mapping[str, Any]) -> NodeConfig:
-    """With `listed_roles_only`, a list of roles that nobody wrote is empty: its default would let `admin` in."""
-    authorization = config.security.authorization
-    if authorization is None or not authorization.listed_roles_only:
-        return config
-    written = tree["security"]["authorization"]
-    if not isinstance(written, Mapping):  # a program gave the section itself
-        return config
-    unlisted = {f"{role}_roles": () for role in ROLES if f"{role}_roles" not in written}
-    security = msgspec.structs.replace(
-        config.security, authorization=msgspec.structs.replace(authorization, **unlisted)
-    )
-    return msgspec.structs.replace(config, security=security)
 
 
 def _tiers(data: object, decoder: Decoder, layers: _Layers) -> dict[PoolTier, dict[Family, Choice]]:

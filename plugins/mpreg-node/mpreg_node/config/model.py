@@ -8,7 +8,7 @@ import base64
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal
 
-from msgspec import Meta, Struct, field
+from msgspec import Meta, Struct, field, to_builtins
 from msgspec.structs import fields, force_setattr
 
 from mpreg_core.api.clusters import Coordinates
@@ -300,8 +300,7 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
     - `keys_file`: a JSON Web Key Set. Tokens that were signed with one of these public keys are accepted, too.
     - `token_expiry`: the lifetime of the tokens of `mpreg token issue`.
     - `issuer`: the required `iss` claim.
-    - `audience`: the value required in the `aud` claim. By default, it is the name of the federation, and a token
-      that was signed with `secret_key` may have no `aud`.
+    - `audience`: the value required in the `aud` claim. By default, it is the name of the federation.
     - `revoked_file`: the tokens and clients that are refused, one a line: `jti ID` or `sub NAME`.
     - `revoked`: a list of more such entries. All that follows the first space is the id or the name.
     - `keys_url`: the URL of an identity provider's key set, or of its OpenID Connect discovery document. By default, a
@@ -335,7 +334,7 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
         return self.keys_url or (self.issuer if discovers else None)
 
 
-class RoleSection(Section, frozen=True, kw_only=True):
+class RoleSection(Section, frozen=True, kw_only=True, omit_defaults=True):
     """The grants of one role. What is not granted is refused.
 
     - `call`, `serve`: patterns of services, in the syntax of topics. `serve` includes registrations and policies.
@@ -345,6 +344,9 @@ class RoleSection(Section, frozen=True, kw_only=True):
     - `count`: prefixes of counters.
     - `enqueue`, `dequeue`: prefixes of queues.
     - `prioritize`: patterns of services whose requests may have a priority above 0.
+    - `addresses`: where its applications may run, such as `10.0.5.0/24`, `127.0.0.1:9000` or `*.blog.internal`. By
+      default, at any address that no other role's service has.
+    - `models`: the models that it may serve, in which `*` is any text. By default, any that no other role has.
     - `enforce`: replaces `security.authorization.enforce` for this role.
     """
 
@@ -359,6 +361,8 @@ class RoleSection(Section, frozen=True, kw_only=True):
     enqueue: tuple[str, ...] = ()
     dequeue: tuple[str, ...] = ()
     prioritize: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()
+    models: tuple[str, ...] = ()
     enforce: bool | None = None
 
 
@@ -368,7 +372,7 @@ class AuthorizationSection(Section, frozen=True, kw_only=True):
     - `rbac_enabled`: whether roles are enforced. If false, every token may do everything.
     - `admin_roles`, `operator_roles`, `viewer_roles`: names that tokens may use for this role.
     - `listed_roles_only`: whether only the names that the configuration lists count. If false, `admin`, `operator` and
-      `viewer` count, too. Set it if you use an identity provider.
+      `viewer` count too, but never in the token of an identity provider.
     - `roles_claim`: the claim with the role names, or a list of such claims. Dots lead into a nested one, as in
       `realm_access.roles`. By default, it is `roles`, else `role`.
     - `roles`: further roles by name, each with its grants.
@@ -377,13 +381,24 @@ class AuthorizationSection(Section, frozen=True, kw_only=True):
     """
 
     rbac_enabled: bool = True
-    admin_roles: tuple[str, ...] = ("admin",)
-    operator_roles: tuple[str, ...] = ("operator",)
-    viewer_roles: tuple[str, ...] = ("viewer",)
+    admin_roles: tuple[str, ...] = ()
+    operator_roles: tuple[str, ...] = ()
+    viewer_roles: tuple[str, ...] = ()
     listed_roles_only: bool = False
     roles_claim: tuple[str, ...] = ()
     roles: dict[str, RoleSection] = {}
     enforce: bool = True
+
+    def written(self) -> dict[str, Any]:
+        """Return it as JSON without defaults. With `listed_roles_only` the lists stay, for nodes of 0.5.0."""
+        kept = ("admin_roles", "operator_roles", "viewer_roles") if self.listed_roles_only else ()
+        defaults = to_builtins(AuthorizationSection())
+        return {key: it for key, it in to_builtins(self).items() if key in kept or it != defaults[key]}
+
+    @property
+    def listed(self) -> frozenset[str]:
+        """All role names that this section has."""
+        return frozenset((*self.admin_roles, *self.operator_roles, *self.viewer_roles, *self.roles))
 
 
 class SecuritySection(Section, frozen=True, kw_only=True):
@@ -392,8 +407,8 @@ class SecuritySection(Section, frozen=True, kw_only=True):
     - `gossip_keys`: the federation's shared keys, from `mpreg keys generate`. They encrypt and authenticate all traffic
       between nodes. The first one is used, and the others are still accepted.
     - `gossip_keys_optional`: whether nodes without a key are also accepted, during the rollout of keys.
-    - `tls_enabled`: whether each node and client authenticates with its own certificate (mutual TLS). It needs
-      `cert_file`, `key_file` and `ca_file`.
+    - `tls_enabled`: whether each node has its own certificate, and all ports require TLS from other machines. It needs
+      `cert_file`, `key_file` and `ca_file`. Without `gossip_keys`, nodes then use no UDP.
     - `tls_optional`: whether nodes and clients without a certificate are also accepted, during the rollout of
       certificates. If there are `gossip_keys`, a node still needs one.
     - `cert_file`, `key_file`: this node's certificate, and its private key.
@@ -403,6 +418,8 @@ class SecuritySection(Section, frozen=True, kw_only=True):
       certificates. `mpreg init` writes it. The global hubs share the newest one.
     - `strangers_are_nodes`: whether the node accepts unauthenticated peers on other machines, without keys or
       certificates. Then anyone who reaches its ports counts as a node, and can read and change everything.
+    - `network_is_encrypted`: whether something else than mpreg, such as a VPN, encrypts all traffic between machines.
+      Callers on other machines then need no TLS, even with a token.
     - `authentication`, `authorization`: see below.
     """
 
@@ -416,6 +433,7 @@ class SecuritySection(Section, frozen=True, kw_only=True):
     crl_file: File | None = None
     issuer_file: File | None = None
     strangers_are_nodes: bool = False
+    network_is_encrypted: bool = False
     authentication: AuthenticationSection | None = None
     authorization: AuthorizationSection | None = None
 
@@ -429,6 +447,21 @@ class SecuritySection(Section, frozen=True, kw_only=True):
         needs_certificate = self.tls_enabled and not self.tls_optional
         needs_key = self.gossip_keys and not self.gossip_keys_optional
         return not (needs_certificate or needs_key)
+
+    @property
+    def has_tokens(self) -> bool:
+        """Whether callers must authenticate."""
+        return self.authentication is not None and self.authentication.method != "none"
+
+    @property
+    def takes_plain_callers(self) -> bool:
+        """Whether callers on other machines may do without TLS."""
+        return self.network_is_encrypted or not (self.has_tokens or (self.tls_enabled and not self.tls_optional))
+
+    @property
+    def sends_datagrams(self) -> bool:
+        """Whether the node uses UDP. Only a gossip key encrypts that, so a node with TLS alone uses its connections."""
+        return not self.tls_enabled or bool(self.gossip_keys and not self.gossip_keys_optional)
 
 
 class NodeConfig(Section, frozen=True, kw_only=True):

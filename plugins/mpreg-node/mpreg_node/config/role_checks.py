@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from mpreg_core.api.identity import ROLES
 from mpreg_core.limits import NAME_CHARACTERS_MAX, STATE_KEY_BYTES_MAX
 from mpreg_core.names import BODY, INTERNAL, PARTS, is_pattern
+from mpreg_node.access.allowed_claims import parse_address
 from mpreg_node.access.grants import PATTERN_VERBS, VERBS, Verb, intersection
 from mpreg_node.config.decode import shown
 from mpreg_node.config.model import AuthorizationSection, NodeConfig
@@ -36,6 +37,12 @@ def check_roles(config: NodeConfig, report: Report) -> None:
             for index, grant in enumerate(getattr(role, verb)):
                 if why := _why_no_grant(verb, grant):
                     report((*ROLES_PATH, name, verb, index), why)
+        for index, address in enumerate(role.addresses):
+            try:
+                parse_address(address)
+            except ValueError:
+                expected = "expected a network or a host, such as 10.0.5.0/24, 10.0.5.7:80 or *.blog.internal"
+                report((*ROLES_PATH, name, "addresses", index), f"{expected}, got {shown(address, False)}")
 
 
 def _why_no_role(name: str, first: str, section: AuthorizationSection) -> str:

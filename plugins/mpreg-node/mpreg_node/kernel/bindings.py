@@ -195,7 +195,11 @@ class NodeSettings:
     durable: bool = True  # the node has a data directory
     is_new: bool = False  # nobody can have known the node before: the system has just chosen its ports
     secured: bool = False  # the transport authenticates the peer of a connection
+    has_certificates: bool = False  # clients can use TLS, and the transport requires it from other machines
+    network_is_encrypted: bool = True  # by other means than TLS; a simulated network has no wire to tap
+    sends_datagrams: bool = True  # false if they would be the only traffic in plain text
     authenticator: Authenticator | None = None  # verifies the tokens of clients
+    lacks_revocations: bool = False  # it has yet to learn them from another node, so it takes no credentials
     authorization: Authorization = BUILT_IN
     open_to_all: bool = False  # without an authenticator, take clients of other hosts, too
     check_commands: bool = False  # an instance may be checked by a command on this host

@@ -393,7 +393,7 @@ class NodeState:
             self.count("mpreg_frames_dropped_total", plane=plane, reason="oversized")
             self.exceeded("FRAME_BYTES_MAX")
             return
-        if lane == "datagram" and not self.paths.by_stream.isdisjoint(to):
+        if lane == "datagram" and not (self.settings.sends_datagrams and self.paths.by_stream.isdisjoint(to)):
             lane = "stream"
         if plane != self.sender_plane and to == (self.sender,):  # a reply uses the request's connection
             plane = self.sender_plane or plane

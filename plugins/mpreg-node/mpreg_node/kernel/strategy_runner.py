@@ -271,7 +271,7 @@ class StrategyRunner:
             return
         try:
             body = encode_body(send.message)
-            lane = send.lane
+            lane = send.lane if self._state.settings.sends_datagrams else "stream"
             if lane != "datagram" or len(frame := self.sealer.frame(body)) > DATAGRAM_BYTES_MAX - SEAL_BYTES_MAX:
                 lane, streamed = "stream", self.streamed
                 frame = streamed.positioned(body, self.position) if self.shown_from else streamed.frame(body)

@@ -1,6 +1,7 @@
 """Calls to registered applications. The scheme of an address selects the plugin that makes the call."""
 
 from collections.abc import Iterable, Sequence
+from typing import cast
 
 import anyio
 
@@ -10,6 +11,7 @@ from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
 from mpreg_client.wire.outcomes import TIME_SPENT, UNSUPPORTED, effective_code
 from mpreg_client.wire.payload import BYTES_TYPE, encode_payload, from_content, to_content
 from mpreg_core.api.clusters import HealthCheck
+from mpreg_core.api.credentials import redacted_address, without_credentials
 from mpreg_core.api.headers import decode_headers, needs_support
 from mpreg_core.contracts.caller import Call, Caller, CallerSpec, Polled
 from mpreg_core.errors import (
@@ -31,6 +33,9 @@ CHECKS_MAX = 100
 """Limit of concurrent health checks. Others wait. Checks that timed out last time have as many slots of their own."""
 
 HUNG_REMEMBERED_MAX = 10_000
+
+_PLAIN_HEADERS = ("accept", "content-type", "host", "user-agent")
+"""Any other header of a check may be a credential."""
 
 
 class Callers:
@@ -91,14 +96,16 @@ class Callers:
             answered, content = response[:2]
         except MpregError as error:
             is_refused = error.definite and isinstance(error, UnavailableError | OverloadedError | RequestTimeoutError)
-            return error.code, _details(error).encode(), sendable(error.message), not is_refused
+            why = without_credentials(error.message, invoke.endpoint)
+            return error.code, _details(error).encode(), sendable(why), not is_refused
         except Exception as error:
-            return "handler_failed", b"", sendable(f"{invoke.endpoint}: {in_words(error)}"), True
+            why = without_credentials(f"{invoke.endpoint}: {in_words(error)}", invoke.endpoint)
+            return "handler_failed", b"", sendable(why), True
         try:
             answer = from_content(answered, content)
         except HandlerError:
             why = f"{invoke.endpoint} answered {answered or 'without a type'}: expected JSON, or bytes as {BYTES_TYPE}"
-            return "handler_failed", b"", sendable(why), True
+            return "handler_failed", b"", sendable(without_credentials(why, invoke.endpoint)), True
         if len(response) == 3 and response[2]:
             return with_headers(answer, without_unfit_context(response[2]))
         return "", answer, "", True
@@ -112,7 +119,8 @@ class Callers:
         with anyio.CancelScope() as timeout:
             result = await self._poll(check, timeout)
             self._hung.pop(check.address, None)
-            return result
+            sent = check.body, *(value for name, value in check.headers if name.lower() not in _PLAIN_HEADERS)
+            return cast("Polled", (result[0], without_credentials(result[1], check.address, sent), *result[2:]))
         self._hung[check.address] = None
         if len(self._hung) > HUNG_REMEMBERED_MAX:
             del self._hung[next(iter(self._hung))]
@@ -145,8 +153,8 @@ class Callers:
     def _nobody(self, address: str) -> str:
         known = ", ".join(sorted(self._specs)) or "none"
         return (
-            f"no plugin on this hub can call {address} (known: {known}): install the plugin mpreg-applications there, "
-            "or register with another hub"
+            f"no plugin on this hub can call {redacted_address(address)} (known: {known}): install the plugin "
+            "mpreg-applications there, or register with another hub"
         )
 
 

@@ -28,6 +28,7 @@ class Handlers:
     """This node's handlers by service. `run` must be running; `abandon` cancels the handler of a call.
 
     `callers` make the calls to registered applications. `send_part` takes the fields of a `Part`.
+    `admitted_models` returns those of an instance's listed models that it may have, and why not the others.
     """
 
     def __init__(
@@ -49,6 +50,7 @@ class Handlers:
         self.run, self.abandon, self.path_of = self._calls.run, self._calls.cancel, self._calls.path_of
         self.callers = callers or Callers()
         self.close = self.callers.close
+        self.admitted_models: Callable[[str, list[str]], tuple[list[str], str]] = lambda _, listed: (listed, "")
 
     def add(self, service: str, handler: Handler, concurrency: int = 0, shared: Slots | None = None) -> None:
         """Set the handler of a service, replacing an earlier one."""
@@ -91,4 +93,7 @@ class Handlers:
             self._checked(action.cluster, await self.callers.check(action.check, seconds(action.timeout_ns)))
         else:
             status, output, *models = await self.callers.poll(action.definition)
+            if models and models[0] is not None:
+                models[0], refusals = self.admitted_models(action.cluster, models[0])
+                output = refusals or output
             self._checked(action.cluster, output, action.poll, status, *models)

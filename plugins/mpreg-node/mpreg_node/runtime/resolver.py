@@ -6,10 +6,9 @@ from collections.abc import Callable, Sequence
 import anyio
 from anyio.abc import TaskGroup
 
-from mpreg_core.names import Endpoint, is_address
+from mpreg_core.names import Endpoint, is_address, is_loopback
 from mpreg_core.sockets import reason_of, resolve
 from mpreg_node.kernel.actions import Resolve
-from mpreg_node.kernel.hierarchy.host_names import is_loopback
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.runtime.addresses import guess_address, is_assigned
 

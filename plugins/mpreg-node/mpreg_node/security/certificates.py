@@ -38,7 +38,7 @@ def certificates_of(config: NodeConfig) -> Certificates | None:
 
         made.trust(authorities_pem(security.keys()))
     made.version, made.optional = version, security.takes_plain
-    made.plain_clients = security.tls_optional or not security.tls_enabled
+    made.plain_clients = security.takes_plain_callers or not security.tls_enabled
     return made
 
 

@@ -20,8 +20,8 @@ from weakref import WeakValueDictionary
 from joserfc.jwk import KeySet
 
 from mpreg_core import __version__
+from mpreg_core.names import is_loopback
 from mpreg_node.config.decode import without_user
-from mpreg_node.config.endpoints import is_loopback
 from mpreg_node.security.key_sets import KEY_SET_BYTES_MAX, parse_key_set
 
 logger = logging.getLogger("mpreg.tokens")

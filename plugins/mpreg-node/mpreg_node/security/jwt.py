@@ -52,11 +52,11 @@ REMEMBERED_MAX = 1_024
 class Tokens:
     """Issues and checks tokens. `roles` says as which role a name in a token counts, beside the roles' own names.
 
-    With None every token is an administrator's. With `listed_roles_only`, the roles' own names do not count.
+    With None every token is an administrator's. The roles' own names count only in tokens that the secret has signed,
+    and with `listed_roles_only` in none.
 
     A token has the claims `iss`, `sub` and `exp`, and `role` (a name) or `roles` (several: the strongest counts). Its
-    `aud` must name the federation, or what the configuration says. Without such a setting, tokens that were signed with
-    the secret need no `aud`. Raises `ConfigError` if a file is no good.
+    `aud` must name the federation, or the `audience`. Raises `ConfigError` if a file is no good.
 
     `roles_claim` names other claims with roles. `provider` has public keys beside those in `keys_file`.
     `with_grants` are the names of the other roles that the node knows. `previous_secrets` verify tokens, and sign
@@ -94,9 +94,9 @@ class Tokens:
         self._provider = provider
         self._fetched = KeySet([])  # the provider's keys with which the tokens in `_known` were verified
         self._audience = audience or federation
-        self._needs_audience = audience is not None
         own: dict[str, Role] = {} if listed_roles_only else {role: role for role in ROLES}
         self._roles = None if roles is None else own | dict(roles)
+        self._unlisted = frozenset(own.keys() - roles.keys() if roles is not None else ())
         self._known: dict[str, Identity] = {}
         self._keys_file = keys_file
         self._looked_ms = 0
@@ -151,7 +151,7 @@ class Tokens:
         if self._secret is None:
             raise ConfigError("expected the secret that signs tokens", where="security.authentication.secret_key")
         claims = {"iss": self._issuer, "sub": subject, "role": role, "iat": now_s, "exp": now_s + expires_in_s}
-        claims |= {"jti": secrets.token_hex(8)} | ({"aud": self._audience} if self._needs_audience else {})
+        claims |= {"jti": secrets.token_hex(8), "aud": self._audience}
         return jwt.encode({"alg": WITH_SECRET, "typ": "at+jwt"}, claims, self._secret, algorithms=[WITH_SECRET])
 
     def identify(self, token: str, wall_ms: int) -> Identity:
@@ -205,15 +205,19 @@ class Tokens:
         names = role_names(claims, self._roles_claim)
         if is_own and self._roles_claim:  # `issue` writes `role`
             names += role_names(claims, ())
-        if built_in_role(names, self._roles) == "none" and self._with_grants.isdisjoint(names):
+        counted = names if is_own else [name for name in names if name not in self._unlisted]
+        if built_in_role(counted, self._roles) == "none" and self._with_grants.isdisjoint(counted):
+            if counted != names:
+                has = f"the token of {subject[:100]!r} has the provider's role {min({*names} - {*counted})}"
+                raise ForbiddenError(f"{has}, which counts only if security.authorization lists it")
             if names and self._with_grants:  # the known roles would name other teams
                 has = f"the token of {subject[:100]!r} has the role {', '.join(names)[:200]!r}"
                 raise ForbiddenError(f"{has}, which this node does not know; add it to security.authorization.roles")
-            known = ", ".join(sorted(self._roles or ())) or "of this node"
+            known = ", ".join(sorted({*(self._roles or ())} - (set() if is_own else self._unlisted))) or "of this node"
             paths = " or ".join(self._roles_claim or ("roles", "role"))
             hint = "" if names else f": it has no claim {paths}; set security.authorization.roles_claim"
             raise ForbiddenError(f"the token of {subject[:100]!r} has none of the roles {known}{hint}")
-        return tuple(dict.fromkeys(names))
+        return tuple(dict.fromkeys(counted))
 
     def _claims(self, token: str, now_s: int) -> tuple[dict[str, Any], str]:
         """Verify a token's signature and registered claims. Return its claims, and the id of its secret, if any."""
@@ -235,8 +239,11 @@ class Tokens:
                 iss={"essential": True, "value": self._issuer},
                 sub={"essential": True},
                 exp={"essential": True},
-                aud={"essential": not signer or self._needs_audience, "value": self._audience},
             ).validate(found.claims)
+            audience = found.claims.get("aud")
+            if self._audience not in (audience if isinstance(audience, list) else [audience]):
+                got = "none" if audience is None else f"{audience!r:.80}"
+                raise UnauthenticatedError(f"expected a token with the aud {self._audience!r}, got {got}; get another")
         except ExpiredTokenError:
             raise UnauthenticatedError("the token has expired; get another one") from None
         except (JoseError, ValueError, TypeError, RecursionError, OverflowError) as error:

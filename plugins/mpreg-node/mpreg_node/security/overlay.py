@@ -1,5 +1,7 @@
 """Lays the security record over a configuration. So a replicated change takes effect as a reload does."""
 
+from typing import Any
+
 import msgspec
 from msgspec.structs import replace
 
@@ -51,10 +53,17 @@ def overlay(written: NodeConfig, record: SecurityRecord, now_ms: int) -> NodeCon
     return replace(config, origins=origins, warnings=tuple(warnings))
 
 
+def _migrated(stored: dict[str, Any]) -> dict[str, Any]:
+    """0.5.0 stored all its defaults, such as `admin_roles: [admin]`. Nobody has listed those for a provider."""
+    if stored.get("rbac_enabled") is not True or stored.get("listed_roles_only"):
+        return stored
+    return {key: it for key, it in stored.items() if it != [key.removesuffix("_roles")]}
+
+
 def with_roles(config: NodeConfig, section: str) -> NodeConfig:
     """Replace `security.authorization` by a section in JSON. Raises `ConfigError`."""
     try:
-        roles = msgspec.json.decode(section, type=AuthorizationSection)
+        roles = msgspec.convert(_migrated(msgspec.json.decode(section, type=dict[str, Any])), AuthorizationSection)
     except DECODE_ERRORS as error:
         raise ConfigError(str(error), where=".".join(ROLES)) from None
     config = replace(config, security=replace(config.security, authorization=roles))

@@ -96,5 +96,21 @@ class SecurityRecord(Struct, frozen=True, omit_defaults=True):
 EMPTY = SecurityRecord()
 
 
+class AccessRules(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """The part of the record that a backup holds. It has no secret."""
+
+    revoked: dict[str, Revocation] = {}
+    revoked_owners: dict[str, Natural] = {}
+    roles: Roles = Roles()
+
+    @classmethod
+    def of(cls, record: SecurityRecord) -> AccessRules:
+        return cls(record.revoked, record.revoked_owners, record.roles)
+
+    def as_record(self) -> SecurityRecord:
+        """Return it as a change. Its entries keep their times, so later ones win."""
+        return SecurityRecord(revoked=self.revoked, revoked_owners=self.revoked_owners, roles=self.roles)
+
+
 def _union[T](one: Mapping[str, T], other: Mapping[str, T], merge: Callable[[T, T], T]) -> dict[str, T]:
     return {**one, **{name: merge(one[name], it) if name in one else it for name, it in other.items()}}

@@ -54,6 +54,22 @@ class RevokedCallers:
         if self._file == earlier._file:
             self._lift(earlier._of_file.entries)
 
+    @property
+    def of_file(self) -> frozenset[tuple[str, str]]:
+        """The entries in force that come from the file."""
+        return self._of_file.entries
+
+    def resume(self, earlier: frozenset[tuple[str, str]] | None) -> None:
+        """Take the file's entries from before a restart, or None if the node keeps none. Raises `ConfigError`."""
+        if earlier is None and self._of_file.may_be_cut:
+            raise ConfigError(
+                f"expected a line break at the end of {self._file}, got none, so it may be cut, and a node without a "
+                "data directory cannot tell: copy the file again, or add the line break",
+                where=REVOKED_FILE,
+            )
+        if earlier is not None and self._file is not None:
+            self._lift(earlier)
+
     def _lift(self, earlier: frozenset[tuple[str, str]]) -> None:
         """Log the earlier entries that the file has lost. If it may be cut, keep them in force instead."""
         found = self._of_file

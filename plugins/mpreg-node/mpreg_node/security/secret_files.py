@@ -1,4 +1,7 @@
-"""The files in which a node keeps its security record and its join tokens: `DATA_DIR/security/ID.NAME.json`."""
+"""The files in which a node keeps its security record, its join tokens and the last entries of `revoked_file`.
+
+Their paths are `DATA_DIR/security/ID.NAME.json`.
+"""
 
 from pathlib import Path
 
@@ -10,7 +13,18 @@ from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.sockets import reason_of
 from mpreg_node.config.model import NodeSection
 
-RECORD, INVITATIONS = "record", "invitations"
+RECORD, INVITATIONS, REVOKED = "record", "invitations", "revoked"
+
+_REMEDIES = {
+    RECORD: "another node then sends its copy; if there is none, restore a backup or repeat the revocations",
+    INVITATIONS: "then print new join tokens",
+    REVOKED: "then check that revoked_file is whole",
+}
+
+
+def exists(node: NodeSection, name: str) -> bool:
+    """True if the node has stored this file."""
+    return node.data_dir is not None and _path(node, name).exists()
 
 
 def load[T](node: NodeSection, name: str, kind: type[T]) -> T:
@@ -27,9 +41,8 @@ def load[T](node: NodeSection, name: str, kind: type[T]) -> T:
             f"cannot be read: {reason_of(error)}; run this as the node's user", where=str(path)
         ) from None
     except DECODE_ERRORS:
-        remedy = "the other nodes have a copy" if name == RECORD else "then print new join tokens"
         raise StorageError(
-            f"expected JSON that a node wrote, got damage: remove it; {remedy}", where=str(path)
+            f"expected JSON that a node wrote, got damage: remove it; {_REMEDIES[name]}", where=str(path)
         ) from None
 
 

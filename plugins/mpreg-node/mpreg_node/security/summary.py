@@ -1,6 +1,6 @@
 """What a backup says of the security record, so that its loss shows after a restore. It has no secret and no name.
 
-A restore does not bring the record back. That needs the secrets, and a copy of a federation would revoke its own nodes.
+A restore brings back only the record's `AccessRules`. A backup of 0.5.0 lacks even those.
 """
 
 from collections.abc import Iterator

@@ -3,6 +3,7 @@
 from swarm.workloads.barriers import Barriers
 from swarm.workloads.bindings import Bindings
 from swarm.workloads.bulk import Bulk
+from swarm.workloads.claims import Claims
 from swarm.workloads.gateway import Gateway
 from swarm.workloads.grants import LostGrants
 from swarm.workloads.groups import Groups
@@ -50,4 +51,5 @@ WORKLOADS = {
     "handlers": Handlers,
     "bulk": Bulk,
     "groups": Groups,
+    "claims": Claims,
 }

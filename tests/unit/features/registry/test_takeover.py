@@ -1,13 +1,14 @@
 """A registration outlives its hub, goes home again, and is neither doubled nor revived nor lost on the way."""
 
 import dataclasses
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 from services import Services
 
-from mpreg_client.wire.instance_checks import is_reachable
 from mpreg_core.api.clusters import Cluster
+from mpreg_node.features.registry.reach import is_reachable
 
 HOME = "l-us-1"
 
@@ -208,7 +209,26 @@ def test_a_hub_that_only_moves_to_another_regional_hub_keeps_its_registrations(p
     ],
 )
 def test_a_loopback_address_stays_on_its_machine(address, holder, other, expected):
-    assert is_reachable(Cluster(id="app", services=("pay",), **address), holder, other) is expected
+    app = Cluster(id="app", services=("pay",), **address)
+    assert is_reachable(app, hub_at(holder), hub_at(other), network_is_encrypted=False) is expected
+
+
+@pytest.mark.parametrize(
+    ("address", "is_encrypted", "expected"),
+    [
+        ({"endpoints": ("http://10.0.0.7/",)}, False, False),
+        ({"endpoints": ("https://app.example/",), "check": "grpc://10.0.0.7:1"}, False, False),
+        ({"endpoints": ("https://app.example/",)}, False, True),
+        ({"endpoints": ("http://10.0.0.7/",)}, True, True),
+    ],
+)
+def test_no_plain_request_goes_to_another_region(address, is_encrypted, expected):
+    app, hubs = Cluster(id="app", services=("pay",), **address), (hub_at("10.0.0.1"), hub_at("10.9.0.1", "us"))
+    assert is_reachable(app, *hubs, network_is_encrypted=is_encrypted) is expected
+
+
+def hub_at(host, region="eu"):
+    return SimpleNamespace(address=SimpleNamespace(host=host), region=region)
 
 
 @pytest.mark.slow

@@ -508,6 +508,8 @@ def context_of(authenticator: Authenticator | None) -> Callable[..., ServiceCont
     ) -> ServiceContext:
         plugins: Json = [{"name": "swim", "distribution": "mpreg-detector-swim", "version": "0.1.0"}]
         http, metrics = (Endpoint(host, (ports or {}).get(name, 0)) for name in ("http", "metrics"))
+        if tls is not None:
+            config["security"] = {"tls_enabled": True}
         return ServiceContext(node, http, metrics, config, plugins, authenticator, tls)
 
     return make

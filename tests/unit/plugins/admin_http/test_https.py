@@ -98,7 +98,7 @@ async def test_a_connection_that_has_ended_takes_no_memory(
 @pytest.mark.slow_except_first
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("anyio_backend", [("asyncio", {})], ids=["asyncio"])
-@pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x02\x00half"])
+@pytest.mark.parametrize("sent", [b"\x16", b"\x16GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x02\x00half"])
 async def test_a_handshake_that_failed_takes_no_memory(node, service, config, monkeypatch, sent):
     """asyncio has a buffer of 256 KB for each."""
     made, begin = [], SSLProtocol.connection_made
@@ -117,14 +117,13 @@ async def test_a_handshake_that_failed_takes_no_memory(node, service, config, mo
 
 
 @pytest.mark.slow
-async def test_both_ports_speak_https_and_nothing_else(node, service, files, config):
+async def test_both_ports_speak_https_and_plain_http_to_their_own_machine(node, service, files, config):
     async with service(node, tls=certificates_of(config)) as running:
         for endpoint, path, status in ((running.http, "/livez", 200), (running.metrics, "/metrics", 401)):
             async with client_of(endpoint, files) as client:
                 assert (await client.get(path)).status_code == status
             async with httpx2.AsyncClient(trust_env=False) as client:
-                with pytest.raises(httpx2.TransportError):
-                    await client.get(f"http://{endpoint}{path}")
+                assert (await client.get(f"http://{endpoint}{path}")).status_code == status
 
 
 @pytest.mark.slow

@@ -369,7 +369,7 @@ async def test_broken_requests_do_not_fill_the_log(node, service, monkeypatch, c
 
 @pytest.mark.slow
 async def test_an_error_that_only_the_server_sees_has_an_event(node, service, monkeypatch, caplog, anyio_backend_name):
-    monkeypatch.setattr("mpreg_admin_http.asgi.guard.is_foreign", lambda *_: 1 // 0)
+    monkeypatch.setattr("mpreg_admin_http.asgi.browser.Sites.refusal", lambda *_: 1 // 0)
     async with service(node) as running, client_of(running.http) as client:
         assert (await client.get("/api/status")).status_code == 500
     assert [line.event for line in caplog.records if line.exc_info] == ["HttpBroke"]

@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 REQUEST = b"GET / HTTP/1.1\r\nHost: late.service.mpreg\r\nX-Mpreg-Wait-For-Ready: true\r\n\r\n"
 
 
-@pytest.mark.parametrize("path", ["own", "direct"])
+@pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_a_request_counts_while_it_waits_for_an_instance_and_then_for_a_slot(site, path):
     async with site(path) as it:
         core = it.gateway.api._driver.core.itself

@@ -9,13 +9,12 @@ from real_nodes import until
 
 from mpreg_client.wire.services import GATEWAY_PICK
 from mpreg_core import Cluster
-from mpreg_gateway.connections import upstreams
 from mpreg_node.features.requests.proxies import tickets
 from mpreg_node.features.requests.routing import hold_policy
 
 pytestmark = pytest.mark.anyio
 
-PATHS = pytest.mark.parametrize("path", ["own", "direct", "hubs"])
+PATHS = pytest.mark.parametrize("path", ["own", "hubs"])
 
 
 async def instances(it, service="web"):
@@ -24,7 +23,7 @@ async def instances(it, service="web"):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("path", ["own", "direct"])
+@pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_weights_hold_and_an_outlier_is_ejected_in_the_catalog(site, path):
     async with site(path) as it:
         big, client = await it.application("web-2", it.hub, capacity=3), await it.client()
@@ -141,7 +140,7 @@ async def test_traffic_moves_to_another_region_within_3_s_of_the_failed_check_an
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "status", "tags"),
-    [("direct", 200, ""), ("own", 429, ""), ("own", 500, ""), ("own", 200, "X-Mpreg-Tags: v=2\r\n")],
+    [("hubs", 200, ""), ("own", 429, ""), ("own", 500, ""), ("own", 200, "X-Mpreg-Tags: v=2\r\n")],
 )
 async def test_a_request_is_held_while_its_instance_moves(site, monkeypatch, path, status, tags):
     monkeypatch.setattr(hold_policy, "GONE_NS", hold_policy.LOST_NS)  # a loaded machine may need longer
@@ -175,24 +174,6 @@ async def test_a_hub_that_does_not_respond_is_passed_over_and_ejected(site, monk
             async with anyio.create_task_group() as requests:
                 for _ in range(30):
                     requests.start_soon(served)
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("virtual_clock")
-async def test_an_instance_that_does_not_accept_the_gateway_is_reached_through_the_hubs(site, monkeypatch):
-    async def refuse(endpoint, allows, **more):
-        raise ConnectionError("timed out")
-
-    create, made = upstreams.Upstreams.__init__, []
-    monkeypatch.setattr(upstreams.Upstreams, "__init__", lambda self, *given: made.append(self) or create(self, *given))
-    async with site("direct") as it:
-        with monkeypatch.context() as firewall:
-            firewall.setattr(made[0]._dialer, "connect", refuse)
-            assert (await it.ask(method="POST", body=b"x")).body == b"web-1"
-        await until(lambda: it.count("requests", path="hubs") == 1)
-        monkeypatch.setattr(upstreams, "RELAYED_S", 0.1)
-        while not it.count("requests", path="direct"):
-            assert (await it.ask()).body == b"web-1"
 
 
 @pytest.mark.slow
@@ -244,7 +225,7 @@ async def test_a_drain_waits_for_the_requests_in_flight_and_takes_no_new_ones(si
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("path", ["own", "direct"])
+@pytest.mark.parametrize("path", ["own", "hubs"])
 @pytest.mark.parametrize("pause_s", [0.001, 0.06], ids=["long body", "slow upload"])
 async def test_a_success_counts_as_one_however_its_body_arrived(site, path, pause_s):
     async with site(path) as it:

@@ -163,7 +163,7 @@ async def test_http_in_a_tunnel_cannot_choose_its_address_service_or_base_url(si
             assert [(await client.read()).body for _ in range(2)] == [b"web-1"] * 2
         assert [each.values("x-forwarded-for") for each in it.app.requests] == [["127.0.0.1"]] * 10
         assert (await client.ask(method="CONNECT", target="based.service.mpreg:80")).status == 501
-        assert (await (await connect(it, "based", early=b"PRI * HTTP/2.0\r\n\r\n")).read()).status == 400
+        assert (await (await connect(it, "based", early=b"PRI * HTTP/2.0\r\n\r\n")).read()).status == 403
         await (await connect(it, "based")).ask(target="/a")
         assert [each.head.target for each in based.requests] == [b"/v1/a"]
 
@@ -221,9 +221,10 @@ async def test_an_https_instance_gets_the_clients_tls_or_else_the_gateways(site,
 @pytest.mark.slow
 async def test_a_tunnel_needs_an_operator_for_as_long_as_it_lasts(site, tmp_path):
     audit, revoked = tmp_path / "audit.log", tmp_path / "revoked"
-    revoked.touch()
+    revoked.write_text("\n")
     security = {"authentication": {"secret_key": "0123456789abcdef" * 3, "revoked_file": str(revoked)}}
     async with site("own", security=security, options={"admin-http": {"audit_file": str(audit)}}) as it:
+        await it.hub.api.set_tags("web-1", {"raw-tunnels": "true"})
         issue = it.gateway.api.plan.authenticator.issue
         token, viewer = (
             f"Authorization: Bearer {issue(role, role, int(time.time()), 600)}\r\n" for role in ("operator", "viewer")
@@ -247,7 +248,7 @@ async def test_a_tunnel_needs_an_operator_for_as_long_as_it_lasts(site, tmp_path
 
 @pytest.mark.slow
 async def test_tunnels_keep_the_networks_the_idle_timeout_and_the_limit_of_connections(site, monkeypatch):
-    async with site("direct", hubs={"application_networks": ["192.0.2.0/24"]}) as it:
+    async with site("hubs", hubs={"application_networks": ["192.0.2.0/24"]}) as it:
         await connect(it, status=502)
     async with site("own", gateway={"idle_timeout": 0.1}) as it:
         assert await (await connect(it)).is_closed()

@@ -45,11 +45,11 @@ async def test_a_named_header_decides_the_region_or_the_refusal(site, is_at_leaf
         assert (await client.ask(fields="Region: eu\r\n")).body == b"in-eu"
 
 
-@pytest.mark.parametrize("path", ["own", "direct"])
+@pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_the_balancer_of_the_instance_gets_the_verified_caller_the_size_and_the_affinity(site, path):
     security = {"authentication": {"method": "jwt", "secret_key": SECRET}}
     token, affinity = (
-        Tokens("mpreg-federation", secret=SECRET).issue("alice", "operator", 0, 2**32),
+        Tokens("mpreg", secret=SECRET).issue("alice", "operator", 0, 2**32),
         affinity_of("x" * 99),
     )
     async with site() as it:

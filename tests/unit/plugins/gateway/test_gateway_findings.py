@@ -6,7 +6,7 @@ from real_nodes import until
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 
-@pytest.mark.parametrize("path", ["own", "direct", "hubs"])
+@pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_responses_of_500_are_a_finding(site, path):
     async with site(path) as it:
         it.app.status = 500

@@ -10,7 +10,6 @@ from base64 import b64encode
 from contextlib import AsyncExitStack
 from functools import partial
 from random import Random
-from types import SimpleNamespace
 
 import anyio
 import h11
@@ -24,11 +23,9 @@ from seeds import seeds
 from mpreg_client import Client
 from mpreg_core import ForbiddenError, InvalidInputError
 from mpreg_gateway import server
-from mpreg_gateway.connections.upstreams import Upstreams
 from mpreg_gateway.http.refusal import STATUS_OF
-from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.tunnels.calls import Open, TunnelState, Watch, ask, encode
-from mpreg_node import ConfigProblems, Ticket
+from mpreg_node import ConfigProblems
 from mpreg_recorder import ring
 from mpreg_recorder.recording import read
 from mpreg_recorder.redaction import redact
@@ -221,33 +218,16 @@ async def test_tls_on_the_port_and_to_the_application(site, tmp_path, monkeypatc
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("path", ["own", "direct"])
+@pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_the_networks_of_the_instances_hub_hold_on_every_path(site, path):
     async with site(path, hubs={"application_networks": ["192.0.2.0/24"]}) as it:
         got = await it.ask()
         assert (got.status, b"hubs.application_networks" in got.body, it.app.connections) == (502, True, 0)
 
 
-@pytest.mark.parametrize(
-    ("address", "hub_host", "is_direct"),
-    [
-        ("127.0.0.1", "192.0.2.9", False),
-        ("0.0.0.0", "192.0.2.9", False),
-        ("::ffff:127.0.0.1", "hub.example", False),
-        ("127.0.0.1", "192.0.2.1", True),
-        ("192.0.2.9", "192.0.2.9", True),
-    ],
-)
-def test_loopback_at_the_hub_of_another_machine_is_not_called_directly(address, hub_host, is_direct):
-    status = SimpleNamespace(node=SimpleNamespace(id="me", routing="192.0.2.1:7000"))
-    access = SimpleNamespace(node=SimpleNamespace(status=lambda: status))
-    made = Upstreams(SimpleNamespace(access=access, networks=()), None, None, GatewayOptions())
-    assert made._allows(Ticket("web", "web-1", "", "hub", hub_host), address) is is_direct
-
-
 @pytest.mark.slow
 async def test_a_tunnel_leads_to_a_registered_instance_and_belongs_to_its_node(site):
-    async with site("direct") as it:
+    async with site("hubs") as it:
 
         async def call(node, message):
             return await ask(node.api.feature("gateway").access, "g", "mpreg.gateway.tunnel", message, TunnelState, 5)

@@ -42,7 +42,7 @@ def waiting(it):
     return sum(queue.length for each in planners for queue in each.breakers.queues.services.values())
 
 
-@pytest.mark.parametrize("path", ["own", "direct"])
+@pytest.mark.parametrize("path", ["own", "hubs"])
 @pytest.mark.parametrize("limit", ["concurrency", "streams"])
 async def test_the_first_slot_that_frees_takes_the_highest_priority(site, path, limit):
     async with site(path) as it:
@@ -60,7 +60,7 @@ async def test_the_first_slot_that_frees_takes_the_highest_priority(site, path, 
 async def test_gateways_share_a_limit_of_streams(site, end, monkeypatch):
     is_silent, renew = False, Loans._renew
     monkeypatch.setattr(Loans, "_renew", lambda self: is_silent or renew(self))
-    async with site("direct") as it:
+    async with site("hubs") as it:
         app, first = await blocked(it, "a", streams=1), await send(it)
         await until(lambda: app.requests)
         await it.node("ap", "regional", "ap", above=it.hub, gateway={})
@@ -89,7 +89,7 @@ async def test_the_balancer_sees_the_headers_of_each_request(site, is_at_leaf):
 
 
 async def test_a_request_waits_for_a_first_instance_and_counts_as_demand(site):
-    async with site("direct") as it:
+    async with site("hubs") as it:
         client = await send(it, fields="X-Mpreg-Wait-For-Ready: true\r\n")
         demand = "mpreg_service_demand", (("service", "slow"),)
         await until(lambda: it.gateway.api.counters().get(demand) == 1)
@@ -99,7 +99,7 @@ async def test_a_request_waits_for_a_first_instance_and_counts_as_demand(site):
 
 
 async def test_waiting_requests_find_the_room_behind_a_hub_with_many_full_instances(site):
-    async with site("direct") as it:
+    async with site("hubs") as it:
         for name in "abcde":
             await blocked(it, name, concurrency=1)
         for _ in range(9):
@@ -140,7 +140,7 @@ async def test_clients_that_leave_during_a_cold_start_do_not_end_the_wait_of_oth
         assert (await patient.read()).status == 200
 
 
-@pytest.mark.parametrize("path", ["own", "direct"])
+@pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_a_request_waits_until_a_registered_application_listens(site, path, monkeypatch):
     refusals = [ConnectionRefusedError("connection refused")] * 4
 

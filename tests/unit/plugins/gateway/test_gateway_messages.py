@@ -28,7 +28,7 @@ def answering(raw, then=None):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("path", ["own", "direct", "hubs"])
+@pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_only_hop_by_hop_and_forwarded_fields_change(site, path):
     async with site(path) as it:
         client, page = await it.client(), b"<h1>not \xff here</h1>"

@@ -15,7 +15,7 @@ from mpreg_recorder.serialization import freeze, thaw
 
 pytestmark = pytest.mark.anyio
 
-PATHS = pytest.mark.parametrize("path", ["own", "direct", "hubs"])
+PATHS = pytest.mark.parametrize("path", ["own", "hubs"])
 
 
 async def blocked(it, **more):
@@ -95,7 +95,7 @@ async def test_a_streamed_response_holds_no_slot_of_concurrency(site):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("path", "status"), [("own", 429), ("direct", 503)])
+@pytest.mark.parametrize(("path", "status"), [("own", 429), ("hubs", 503)])
 async def test_a_refusal_is_relayed_and_diverts_later_requests_without_an_ejection(site, path, status):
     async def refuse(peer, request):
         await peer.send(response(status, fields="Retry-After: 7\r\n"))

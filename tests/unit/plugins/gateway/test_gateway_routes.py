@@ -28,7 +28,7 @@ from mpreg_node.plugins.discovery import load_plugins
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
-PATHS = pytest.mark.parametrize("path", ["own", "direct", "hubs"])
+PATHS = pytest.mark.parametrize("path", ["own", "hubs"])
 ALL, CHAT = {"routes": ["host", "openai", "trial", "path"]}, "/v1/chat/completions"
 
 RESULTS = {

@@ -11,7 +11,7 @@ from mpreg_core import ProxyOptions, RequestDone
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 BEGUN = b"HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n"
-PATHS = pytest.mark.parametrize("path", ["own", "direct"])
+PATHS = pytest.mark.parametrize("path", ["own", "hubs"])
 
 
 async def begin(it, service):

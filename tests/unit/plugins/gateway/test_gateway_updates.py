@@ -13,7 +13,6 @@ from mpreg_node.features.requests.routing import hold_policy
 pytestmark = pytest.mark.anyio
 
 DNS = {"dns": {"port": 0}}
-ELSEWHERE = {"application_networks": ["192.0.2.0/24"]}
 
 
 def listed(it):
@@ -22,11 +21,10 @@ def listed(it):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("hubs", [{}, ELSEWHERE], ids=["direct", "hubs"])
 @pytest.mark.parametrize("holder", ["r", "l"], ids=["at it", "below it"])
-async def test_a_draining_hub_that_nobody_can_replace_still_serves(site, holder, hubs):
+async def test_a_draining_hub_that_nobody_can_replace_still_serves(site, holder):
     async with site() as it:
-        top = await it.node("g", "global", "eu", gateway={}, options=DNS, hubs=hubs)
+        top = await it.node("g", "global", "eu", gateway={}, options=DNS)
         regional = await it.node("r", "regional", "us", above=top)
         if holder == "l":
             await it.node("l", "local", "us", above=regional)
@@ -110,7 +108,7 @@ async def test_a_reload_of_another_listener_keeps_the_requests_in_flight(site):
 
 
 async def test_a_hub_without_the_plugin_is_named(site):
-    async with site("direct") as it:
+    async with site("hubs") as it:
         with it.hub.api.step() as core:
             del core.itself.requests.dispatcher.intercepted[GATEWAY_PICK]
         assert b"g lacks the plugin gateway" in (await it.ask()).body

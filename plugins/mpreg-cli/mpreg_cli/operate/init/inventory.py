@@ -8,7 +8,8 @@ from msgspec import Meta, Struct
 
 from mpreg_cli.operate.security.ca_defaults import CA_DAYS, CERT_DAYS
 from mpreg_core import is_id
-from mpreg_node.config.endpoints import canonical_host, is_host, is_loopback
+from mpreg_core.names import is_loopback
+from mpreg_node.config.endpoints import canonical_host, is_host
 from mpreg_node.config.problems import Path
 
 DAY_S = 86_400

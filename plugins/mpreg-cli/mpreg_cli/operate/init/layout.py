@@ -11,7 +11,8 @@ from typing import Any, NamedTuple
 from mpreg_cli.operate.init.inventory import Inventory
 from mpreg_core import Endpoint
 from mpreg_core.ids import ZONE
-from mpreg_node.config.endpoints import is_ipv6, is_loopback
+from mpreg_core.names import is_loopback
+from mpreg_node.config.endpoints import is_ipv6
 from mpreg_node.config.environment import CONFIG_DIR
 from mpreg_node.config.model import Peer
 from mpreg_node.config.problems import Path
@@ -100,7 +101,7 @@ def on_host(config: Mapping[str, Any], host: str, zone: str, dns_allow: Sequence
     elif dns_allow:
         dns |= {"host": "::" if is_ipv6(host) else "0.0.0.0", "allow": list(dns_allow)}
     options = {
-        "admin-http": {"tls": True},
+        "admin-http": {"tls": True},  # HTTPS then stays on after a rollback, and on an encrypted network
         "dns": dns,
         "gateway": {"port": GATEWAY_PORT},
         "backup": {"directory": beside_config("backups")},

@@ -180,8 +180,6 @@ def _read_issuer(directory: Path) -> str:
 
 
 def _read_roles(file: str) -> object:
-    import msgspec
-
     from mpreg_core import ConfigError
     from mpreg_node.config.load import read_config
     from mpreg_node.config.problems import ToleratedProblem
@@ -197,7 +195,7 @@ def _read_roles(file: str) -> object:
         say(f"warning: {warning}")
     if config.security.authorization is None:
         fail(f"{file}: expected the section security.authorization, as in a node's configuration, got none", REFUSED)
-    return msgspec.to_builtins(config.security.authorization)
+    return config.security.authorization.written()
 
 
 def _concerns_roles(path: str) -> bool:
@@ -244,7 +242,7 @@ def _replace_all(texts: Mapping[Path, str]) -> None:
 
 
 def _require_privacy(node: NodeHttp) -> None:
-    from mpreg_node.config.endpoints import is_loopback
+    from mpreg_core.names import is_loopback
 
     url = urlsplit(node.url)
     if url.scheme != "https" and not is_loopback(url.hostname or ""):

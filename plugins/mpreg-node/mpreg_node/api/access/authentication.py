@@ -16,6 +16,7 @@ from mpreg_node.access.authorization import BUILT_IN
 from mpreg_node.access.enforcement import Access
 from mpreg_node.access.pending import VerificationPendingError
 from mpreg_node.api.running_node import RunningNode
+from mpreg_node.features.clients.access import unknown_revocations
 from mpreg_node.security.pem_certificates import RevokedError
 from mpreg_node.security.plugin_authenticator import PluginAuthenticator
 from mpreg_node.security.tokens import FileAuthenticator
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from mpreg_node.security.revoked_callers import RevokedCallers
 
 KEYS_WAIT_S = 3.0
-"""How long a request waits for a running fetch of the identity provider's keys."""
+"""How long a request waits for a running fetch of the identity provider's keys, or of the revocations."""
 
 KEYS_POLL_S = 0.02
 PLUGIN_POLL_S = 0.005
@@ -53,24 +54,23 @@ class Authentication:
         It waits for a plugin's method, and for a running fetch of keys, so the first token of a new key is accepted.
         Raises `UnauthenticatedError`, `ForbiddenError`, and `UnavailableError` if the token's key is not known yet.
         """
-        try:
-            return self.identify_nowait(token, certificate)
-        except VerificationPendingError:
-            return await self.verify(token or "")
-        except UnavailableError:
-            pass
+        with suppress(UnavailableError):
+            return await self._verified(token, certificate)
         with anyio.move_on_after(KEYS_WAIT_S):
             await self._fetch_ended()
             with suppress(UnavailableError):
-                return self.identify_nowait(token)
+                return await self._verified(token, certificate)
             await self._fetch_ended()  # the first one may have begun before the rotation
-        return self.identify_nowait(token)
+        return await self._verified(token, certificate)
 
     async def verify(self, token: str) -> Identity:
         """As `identify`, but it waits only for a plugin's method, and not for keys."""
+        return await self._verified(token, None)
+
+    async def _verified(self, token: str | None, certificate: Mapping[str, object] | None) -> Identity:
         while True:  # the method has a timeout
             try:
-                return self.identify_nowait(token)
+                return self.identify_nowait(token, certificate)
             except VerificationPendingError:
                 await anyio.sleep(PLUGIN_POLL_S)
 
@@ -78,6 +78,8 @@ class Authentication:
         """As `identify`, with the keys and the results of a plugin's method that the node has now."""
         if self._authenticator is None:
             return ANYBODY
+        if (token or certificate) and self._lacks_revocations():
+            raise unknown_revocations(self._node.status().node.id)
         if certificate and token is None and self._tls is not None:
             shown = self._tls.identify(certificate)
             if shown is not None and not shown.is_node:  # a node is never a client
@@ -104,8 +106,11 @@ class Authentication:
             current.method.raise_if_failed(identity)
 
     async def _fetch_ended(self) -> None:
-        while isinstance(self._authenticator, FileAuthenticator) and self._authenticator.is_fetching:
+        while self._lacks_revocations() or getattr(self._authenticator, "is_fetching", False):
             await anyio.sleep(KEYS_POLL_S)
+
+    def _lacks_revocations(self) -> bool:
+        return type(self._node) is RunningNode and self._node.features["security"].lacks_revocations
 
 
 class CurrentAuthenticator:

@@ -5,8 +5,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from mpreg_client.wire.instance_checks import check_instance
 from mpreg_client.wire.services import ClustersCall
 from mpreg_core.api.catalog import Instance
-from mpreg_core.api.clusters import NODE_SERVICE, Cluster
+from mpreg_core.api.clusters import NODE_SERVICE, Cluster, Registrant
 from mpreg_core.api.identity import ROLES
+from mpreg_core.api.models import models_in
 from mpreg_core.errors import NotFoundError, UnavailableError
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_node.access.enforcement import Access
@@ -16,6 +17,12 @@ from mpreg_node.features.node_core import NodeCore
 
 LOOKUP_S = 1.5
 """Timeout of a lookup. A registration needs two, and must still meet its caller's deadline if a hub is silent."""
+
+
+def registrant_of(access: Access) -> Registrant | None:
+    """Return the team that a registration of this caller belongs to, or None if it may do what an operator may."""
+    is_team = not access.has_role("operator") and access.authorization.is_enforced(access.roles)
+    return Registrant(tuple(role for role in access.roles if role not in ROLES)) if is_team else None
 
 
 class RegistrationAccess:
@@ -84,6 +91,8 @@ class RegistrationAccess:
             raise NotFoundError(f"there is no instance {call.id!r:.80}", where=self._core.state.id)
         _require_all(access, call.id, affected)
         _require_tags(access, call.tags or {}, affected)
+        for model in set(models_in(call.tags or {})).difference(*(models_in(it.tags) for it in affected)):
+            access.require_role("operator", f"adding the model {model!r:.80} without registering again")
 
     async def _find(self, name: str) -> Gathered:
         return await self._fetcher.gather(GatherCall(name[:NAME_CHARACTERS_MAX], timeout=LOOKUP_S, is_id=True))

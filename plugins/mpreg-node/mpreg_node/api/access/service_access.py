@@ -33,6 +33,7 @@ from mpreg_node.api.access.key_access import (
     require_shown,
     require_write,
 )
+from mpreg_node.api.access.registration_access import registrant_of
 from mpreg_node.api.access.visibility import Visible
 from mpreg_node.api.rpc import decode_call
 from mpreg_node.api.running_node import RunningNode
@@ -215,7 +216,9 @@ class ServiceAccess:
     async def _clusters(self, it: ClientCall) -> Any:
         call = decode_call(it.request, calls.ClustersCall)
         await self._node.registrations.authorize(it.access, call)
-        result = await it.unfiltered()
+        if call.verb == "register" and call.cluster is not None:
+            call = structs.replace(call, cluster=structs.replace(call.cluster, registrant=registrant_of(it.access)))
+        result = await it.handler(structs.replace(it.request, payload=to_json(call)))
         if call.verb in AUDITED_VERBS and not (isinstance(result, dict) and "late" in result):
             new = call.cluster if call.verb in ("register", "lend", "return") else None
             name, services = (new.id, tuple(new.services)) if new is not None else (call.id, ())

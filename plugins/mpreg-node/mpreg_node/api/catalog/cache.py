@@ -196,6 +196,7 @@ class CatalogCache:
         self._hubs = self._hub_states()
         self._moved_s = -inf  # when a hub was last seen to drain, or first seen to have joined or left
         self._dirty: set[str] = set()
+        self._noted = core.directory.changes
         self._reading: set[str] = set()
         self._sweep_wanted = anyio.Event()
         self._sweeping = anyio.Lock()
@@ -266,6 +267,18 @@ class CatalogCache:
                     self.error = str(error)
                     return False
         return not self.unreachable
+
+    async def catch_up(self, but: Collection[str]) -> None:
+        """Read the changes that this node has heard of now, instead of at the next poll. Skip the services in `but`.
+
+        :meta private:
+        """
+        if not self._note_changes() or self.is_stale or len(self._dirty) > READS_MAX:
+            self._sweep_wanted.set()  # in case that this call is cancelled
+            await self.sweep()
+            return
+        for name in sorted((self._dirty | self._reading).difference(but)):
+            await self._read(name)
 
     async def locate(self, node: NodeId, timeout_s: float) -> NodeLocation | None:
         """Fetch the location of a node that is not in `nodes`. Return None if there is no route to such a node.
@@ -462,16 +475,19 @@ class CatalogCache:
                 self._read_dirty(tasks)
 
     async def _follow_directory(self, tasks: TaskGroup) -> None:
-        directory = self._core.directory
-        seen = directory.changes
+        self._noted = self._core.directory.changes
         while True:
             await anyio.sleep(POLL_S)
-            names, seen = directory.changed_since(seen), directory.changes
-            if names is None:
+            if not self._note_changes():
                 self._sweep_wanted.set()
-            else:
-                self._dirty.update(named(names))
             self._read_dirty(tasks)
+
+    def _note_changes(self) -> bool:
+        """Mark the services that the directory has changed as dirty. Return False if it cannot name them."""
+        directory = self._core.directory
+        names, self._noted = directory.changed_since(self._noted), directory.changes
+        self._dirty.update(named(names or ()))
+        return names is not None
 
     def _read_dirty(self, tasks: TaskGroup) -> None:
         """Start the reads of changed services. A service that is being read stays dirty until the next poll."""

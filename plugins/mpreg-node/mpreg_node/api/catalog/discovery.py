@@ -5,14 +5,15 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from msgspec import structs
 
 from mpreg_core.api.catalog import NO_TRAFFIC, Instance, InstanceStatus, Traffic, sum_traffic
-from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.api.clusters import Candidate, Cluster, Coordinates, Registrant
+from mpreg_core.api.credentials import redacted_address
+from mpreg_core.api.models import models_in, with_models
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.names import BODY, PARTS
 from mpreg_core.units import NS_PER_MS, seconds
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.directory import Advertisement
-from mpreg_node.features.registry.health import redacted
 from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.registry.selection import CallerLocation
 from mpreg_node.features.requests.capacity.limiter import concurrency_of
@@ -54,7 +55,7 @@ def with_id(core: NodeCore, name: str) -> tuple[list[Instance], list[Instance]]:
     registered = [store.get(name)] if name in store.held_keys() else copies
     found = [_described(core, *entry) for entry in instances.named(name) if entry[1].kind != "application"]
     for it in registered:
-        local, tags = LocalInstance(name, name, "application"), reserved_tags(it.tags)
+        local, tags = LocalInstance(name, name, "application"), with_models(reserved_tags(it.tags), models_in(it.tags))
         found += (structs.replace(_described(core, service, local), tags=tags) for service in it.services)
     lost = [_described(core, service, each[name].local) for service, each in instances.lost.items() if name in each]
     return found, lost
@@ -88,6 +89,7 @@ def owned_here(core: NodeCore) -> Iterator[Instance]:
 
 
 def _as_registered(instance: Instance, registered: Cluster) -> Instance:
+    registered = registered.redacted()
     return structs.replace(
         instance,
         endpoints=registered.endpoints,
@@ -96,7 +98,8 @@ def _as_registered(instance: Instance, registered: Cluster) -> Instance:
         capacity=registered.capacity,
         check=registered.check,
         owner=registered.owner,
-        checks=redacted(registered).checks,
+        checks=registered.checks,
+        registrant=registered.registrant or Registrant(),
     )
 
 
@@ -120,7 +123,7 @@ def _described(core: NodeCore, service: str, local: LocalInstance) -> Instance:
         hub=state.id if settings.tier != "cluster" else state.parent or state.id,
         region=settings.region,
         status=local.status,
-        endpoints=(local.endpoint,) if local.endpoint else (),
+        endpoints=(redacted_address(local.endpoint),) if local.endpoint else (),
         tags={} if local.kind == "application" else dict(core.directory.instances.tags_of(local)),
         zone=local.zone,
         coordinates=settings.coordinates,

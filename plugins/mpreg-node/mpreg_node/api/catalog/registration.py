@@ -23,6 +23,7 @@ from mpreg_core.errors import (
 )
 from mpreg_core.ids import ClusterId, NodeId
 from mpreg_node.api.access.registration_access import RegistrationAccess
+from mpreg_node.api.access.team_claims import TeamClaims
 from mpreg_node.api.catalog.discovery import lost_elsewhere
 from mpreg_node.api.catalog.instance_fetch import GatherCall, InstanceFetcher
 from mpreg_node.api.commands import Commands
@@ -53,7 +54,8 @@ class Admission(Struct, frozen=True):
 class Registrations:
     """The methods of `NodeApi` for registrations. A call that another hub has passed on is not `passed` again."""
 
-    def __init__(self, driver: Driver, commands: Commands, fetcher: InstanceFetcher) -> None:
+    def __init__(self, driver: Driver, commands: Commands, fetcher: InstanceFetcher, claims: TeamClaims) -> None:
+        self._claims = claims
         self._driver = driver
         self._core = driver.core.itself
         self._commands = commands
@@ -135,6 +137,8 @@ class Registrations:
             if instance.id not in self._core.registrations.owned:
                 maintenance = (await self._ask_for_room(instance)).maintenance
         self._driver.handlers.callers.need([*instance.endpoints, *polled(instance)])
+        if verb == "register":
+            await self._claims.admit(instance)
 
         def change(core: NodeCore) -> Cluster:
             if verb == "register":
@@ -215,6 +219,8 @@ class Registrations:
             reason = None if call.reason is UNSET else call.reason
             kept = await self._write(lambda core: core.registrations.maintenance(call.id, reason))
         elif call.verb == "set_tags":
+            held = self._core.registrations.get(call.id)
+            await self._claims.admit(structs.replace(held, tags=call.tags or {}, endpoints=(), check="", checks=()))
             kept = await self._write(lambda core: core.registrations.set_tags(call.id, call.tags or {}))
         else:
             with self._driver.step() as core:

@@ -63,11 +63,6 @@ class Admission:
         if (region or tier) if replaces else not (region and tier):
             raise InvalidInputError("expected a region and a tier, or else the id of the hub to replace")
         self._signer()
-        api = self._node.plan.resolved.services.get("admin-http")
-        if not getattr(api, "tls", False):
-            raise ConfigError(
-                "expected HTTPS for the secrets: set this to true", where="plugins.options.admin-http.tls"
-            )
         nodes = await self._nodes(replaces)
         if tier is None:
             old = nodes.get(replaces)
@@ -79,7 +74,7 @@ class Admission:
         placement.place(invitation, "", nodes)  # the operator learns now what would refuse the host
         async with self._turn:
             token = await self._invitations.create(invitation, clock.wall_ms())
-        own = nodes[self._node.name].address
+        own, api = nodes[self._node.name].address, self._node.plan.resolved.services.get("admin-http")
         url = f"https://{Endpoint(own.host, own.http)}{getattr(api, 'path_prefix', '') or ''}"
         return Invited(url, token, authority.pin_of(self._chain()[-1]), region, tier, invitation.expires_ms / MS_PER_S)
 

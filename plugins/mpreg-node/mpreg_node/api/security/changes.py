@@ -25,7 +25,7 @@ from mpreg_node.runtime import clock
 from mpreg_node.security import keyring
 from mpreg_node.security.certificates import keys_behind
 from mpreg_node.security.overlay import secrets_of, with_roles
-from mpreg_node.security.record import EMPTY, Revocation, RingName, Roles, SecurityRecord
+from mpreg_node.security.record import EMPTY, AccessRules, Revocation, RingName, Roles, SecurityRecord
 from mpreg_node.security.roles import authorization_of
 
 logger = logging.getLogger("mpreg.security")
@@ -111,7 +111,7 @@ class Changes:
 
     async def set_roles(self, roles: AuthorizationSection | None, caller: Identity) -> Progress:
         """Replace `security.authorization` of all nodes. With None, their files count again."""
-        section = "" if roles is None else msgspec.json.encode(roles).decode()
+        section = "" if roles is None else msgspec.json.encode(roles.written()).decode()
         if section and "admin" not in authorization_of(with_roles(self._node.plan.config, section)).roles_of(caller):
             raise ConflictError(f"{caller.subject!r} would be no admin any more: add its role to admin_roles")
         return await self._make(
@@ -119,6 +119,14 @@ class Changes:
             "set the roles" if section else "reset the roles",
             [ROLES],
         )
+
+    async def restore(self, rules: AccessRules) -> None:
+        """Put the revocations and the roles of a backup in force. Changes that were made since then stay."""
+        if rules.roles > self._replica.record.roles and rules.roles.section:
+            with_roles(self._node.plan.config, rules.roles.section)
+        await self._replica.merge(rules.as_record())
+        logger.info("restored the revocations and the roles of a backup", extra={"event": "SecurityChanged"})
+        await self._visit_all("")  # a node that is away follows when it returns
 
     async def set_issuer(self, pem: str) -> Progress:
         """Give the global hubs an intermediate CA, from which all nodes renew their certificates."""

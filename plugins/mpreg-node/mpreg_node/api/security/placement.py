@@ -62,7 +62,7 @@ def configuration(new: KnownNode, nodes: Mapping[NodeId, KnownNode], own: NodeCo
     sections["tiers"] = {
         tier: {SECTION_OF[family]: _plain(it) for family, it in choices.items()} for tier, choices in own.tiers.items()
     }
-    shared = ("gossip_keys", "authentication", "authorization")
+    shared = ("gossip_keys", "network_is_encrypted", "authentication", "authorization")
     sections["security"] = {key: it for key, it in _plain(own.security).items() if key in shared}
     return {"node": node, "federation": federation} | {name: it for name, it in sections.items() if it}
 
@@ -83,8 +83,7 @@ def _plain(value: object) -> Any:
     if isinstance(value, Choice):
         return _plain(({"strategy": value.strategy} if value.strategy else {}) | dict(value.options))
     if isinstance(value, Section):
-        # With `listed_roles_only`, a list that is left out is empty.
-        defaults = {} if getattr(value, "listed_roles_only", False) else structs.asdict(type(value)())
+        defaults = structs.asdict(type(value)())
         return {key: _plain(it) for key, it in structs.asdict(value).items() if it != defaults.get(key)}
     if isinstance(value, Mapping):
         return {key: _plain(it) for key, it in value.items()}

@@ -9,7 +9,7 @@ from msgspec import msgpack
 from mpreg_core.errors import InvalidInputError, MpregError, PayloadTooLargeError, StorageError
 from mpreg_core.limits import SECURITY_RECORD_BYTES_MAX
 from mpreg_node.api.security.tunnel import Peer
-from mpreg_node.config.model import NodeSection
+from mpreg_node.config.model import NodeConfig
 from mpreg_node.runtime import clock
 from mpreg_node.security import secret_files
 from mpreg_node.security.record import SecurityRecord
@@ -18,9 +18,18 @@ logger = logging.getLogger("mpreg.security")
 
 
 class Replica:
-    """`apply` reloads the node with `record`. `version` counts its changes. The constructor raises `StorageError`."""
+    """`apply` reloads the node with `record`. `version` counts its changes. The constructor raises `StorageError`.
 
-    def __init__(self, node: NodeSection, apply: Callable[[], None]) -> None:
+    A node without a stored record may have lost it. Until the record `is_known` from another node, it cannot tell who
+    was revoked. A node that joins no other, or that authenticates nobody, need not ask.
+    """
+
+    def __init__(self, config: NodeConfig, apply: Callable[[], None]) -> None:
+        node, security = config.node, config.security
+        rivals = node.hub_tier == "global" and config.federation.peers.keys() - {node.id}
+        joins = node.parent_hub or node.stands_by_for or config.seeds() or rivals
+        must_ask = joins and config.federation.bootstrap_expect != 1 and (security.has_tokens or security.tls_enabled)
+        self.is_known = not must_ask or secret_files.exists(node, secret_files.RECORD)
         self.record = secret_files.load(node, secret_files.RECORD, SecurityRecord)
         self.version = self._stored_version = 0
         self.on_change: Callable[[], None] = lambda: None
@@ -49,6 +58,12 @@ class Replica:
         """Merge a record. When this returns, it is in force and stored, or `problem` says why not."""
         self.take(other)
         await self.settle()
+
+    def confirm(self) -> None:
+        """Note that the record is whole. `settle` stores it, even if it is empty."""
+        if not self.is_known:
+            self.is_known, self._stored_version = True, -1
+            self.on_change()
 
     def take(self, other: SecurityRecord) -> None:
         """Merge a record in memory. `settle` must follow."""

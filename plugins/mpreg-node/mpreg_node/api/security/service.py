@@ -1,5 +1,6 @@
 """Runs the parts of this package at one node. It is the object behind `node.feature("security")`."""
 
+import dataclasses
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
@@ -22,9 +23,10 @@ from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.roster import known_nodes, nodes_cut_off, visit_all
 from mpreg_node.api.security.tunnel import Peer, Tunnel
 from mpreg_node.api.security.warnings import SecurityWarnings
+from mpreg_node.features.clients.access import unknown_revocations
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.spec import OPERATIONS
-from mpreg_node.security.record import EMPTY, SecurityRecord
+from mpreg_node.security.record import EMPTY, AccessRules, SecurityRecord
 from mpreg_node.security.summary import ChangeSummary, summary_of
 
 if TYPE_CHECKING:  # they load cryptography, which takes a while
@@ -48,7 +50,8 @@ class Security:
         self._state = state = core.state
         self._replica = replica
         self._tunnel = Tunnel(node, self._answer)
-        self._anti_entropy = AntiEntropy(state, replica, self._tunnel)
+        self._new_anti_entropy = partial(AntiEntropy, state, core.joining.names, replica, self._tunnel)
+        self._anti_entropy = self._new_anti_entropy()
         self._visit_all = partial(visit_all, state, replica, self._tunnel)
         self._renewal: Renewal | None = None
         self._failure = ""
@@ -70,25 +73,41 @@ class Security:
         """Describe the changes in force, for a backup."""
         return summary_of(self._replica.record)
 
+    def access_rules(self) -> AccessRules:
+        """Return the revocations and the roles, for a backup."""
+        return AccessRules.of(self._replica.record)
+
     def wake(self) -> None:
         """The record, the configuration or a member has changed."""
         self._woken.set()
 
     async def run(self) -> None:
         """Keep the record in force and the certificate valid, until cancelled. Without a record, it only waits."""
-        while self._replica.record == EMPTY and self._node.plan.issuer is None:
-            await self._woken.wait()
-            self._woken = anyio.Event()
-        self._node.add_check("credentials", self._check)
         while True:
+            while self._is_idle:
+                await self._woken.wait()
+                self._woken = anyio.Event()
+            self._node.add_check("credentials", self._check)
             try:
                 await self._run_parts()
             except Exception as error:  # another node's record must not stop this node
                 self._failure = f"the security settings are not kept up to date: {in_words(error)}"
                 logger.exception("%s", self._failure, extra={"event": "SecurityFailed"})
-                self._anti_entropy = AntiEntropy(self._state, self._replica, self._tunnel)
-            await anyio.sleep(RESTART_S)
-            self._failure = ""
+                await anyio.sleep(RESTART_S)
+            self._anti_entropy, self._failure = self._new_anti_entropy(), ""
+
+    @property
+    def _is_idle(self) -> bool:
+        return self._replica.record == EMPTY and self._node.plan.issuer is None and not self.lacks_revocations
+
+    @property
+    def lacks_revocations(self) -> bool:
+        """True while the node refuses all callers with credentials, because it does not know who was revoked."""
+        return self._state.settings.lacks_revocations
+
+    def _admit_callers(self) -> None:
+        with self._node.step() as core:
+            core.state.settings = dataclasses.replace(core.state.settings, lacks_revocations=False)
 
     async def _run_parts(self) -> None:
         async with anyio.create_task_group() as tasks:
@@ -98,7 +117,13 @@ class Security:
                 issuer = self._node.plan.issuer
                 if issuer is not None and issuer > self._replica.record.issuer:
                     await self._replica.merge(SecurityRecord(issuer=issuer))
+                is_known = self._replica.is_known
                 await self._replica.settle()
+                if is_known and self.lacks_revocations:
+                    self._admit_callers()
+                if self._is_idle:
+                    tasks.cancel_scope.cancel()
+                    return
                 self._anti_entropy.review(tasks)
                 earliest = anyio.current_time() + BATCH_S
                 with anyio.move_on_after(REVIEW_S):
@@ -125,7 +150,8 @@ class Security:
             await anyio.sleep(self._renewal.interval_s)
 
     def _check(self, others: Mapping[str, Check]) -> Check:
-        problems = self._failure, self._replica.problem, self._renewal.problem if self._renewal else ""
+        waiting = unknown_revocations(self._state.id).message if self.lacks_revocations else ""
+        problems = self._failure, self._replica.problem, self._renewal.problem if self._renewal else "", waiting
         return Check("degraded", {"reasons": [*filter(None, problems)]}) if any(problems) else Check("healthy", {})
 
     async def _list_issuers(self, _: Request) -> Json:

@@ -50,13 +50,14 @@ class SecurityWarnings:
         self._node = node
         self._core = core
         self._replica = replica
-        self._found: Sequence[Problem] = ()
+        self._found: list[Problem] = []
         self._reviewed_ns = 0
 
     def review(self) -> Sequence[Problem]:
         """Return the warnings as of now, and log the new ones."""
         now_ms, known = clock.wall_ms(), {(it.kind, it.where) for it in self._found}
         self._found = [*self._of_files(now_ms / MS_PER_S), *self._of_callers(now_ms), *self._of_record(now_ms)]
+        self._found += self._node.claims.problems()
         for kind, where, what in self._found:
             if (kind, where) not in known:
                 logger.warning("%s; `mpreg doctor` says what to do", what, extra={"event": "SecurityWarning"})

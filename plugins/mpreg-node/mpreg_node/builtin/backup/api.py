@@ -108,6 +108,10 @@ class BackupApi:
         line, digest, counts = json.dumps(header).encode(), sha256(), Counter(total=0)
         digest.update(line + b"\n")
         yield line
+        if rules := msgspec.to_builtins(self._access.node.feature("security").access_rules()):
+            line = msgspec.json.encode({"access": [rules]})
+            digest.update(line + b"\n")
+            yield line
         begun_s = monotonic()
         for name, part, more in chain(
             (("total", part, {"keys": part}) for part in keys),

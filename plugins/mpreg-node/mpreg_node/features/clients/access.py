@@ -1,7 +1,6 @@
 """Authentication and authorization of clients, by token and role as over HTTP."""
 
 from collections.abc import Callable, Mapping
-from ipaddress import ip_address
 from typing import Any
 
 from msgspec import Struct
@@ -28,14 +27,16 @@ from mpreg_core.errors import (
     ForbiddenError,
     OverloadedError,
     UnauthenticatedError,
+    UnavailableError,
     WrongFederationError,
     WrongVersionError,
 )
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import CLIENTS_MAX, PROTOCOL_VERSION_MIN, WIRE_VERSION
-from mpreg_core.names import Endpoint
+from mpreg_core.names import Endpoint, is_loopback
 from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.access.authorization import Action
+from mpreg_node.access.plaintext import plaintext_refusal
 from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
 from mpreg_node.kernel.state import NodeState
@@ -59,6 +60,8 @@ def admit(
         raise WrongVersionError("expected a client of mpreg 0.5.0 or later; upgrade the program through 0.5.0")
     if hello.federation not in ("", federation):
         raise WrongFederationError(f"this node is of federation {federation}, not {hello.federation}")
+    if state.settings.lacks_revocations and (hello.token or ticket or shown is not None):
+        raise unknown_revocations(state.id)
     if ticket:
         identity = _identify_pending(state, ticket)
     else:
@@ -74,11 +77,21 @@ def admit(
     return identity
 
 
+def unknown_revocations(node: NodeId) -> UnavailableError:
+    """Return the error for all callers with credentials, while a node `lacks_revocations`."""
+    return UnavailableError(
+        f"{node} has no stored revocations, so it takes no token or certificate until it has fetched them from another "
+        "node; retry, and see its log and /health if it does not join"
+    )
+
+
 def _identify(state: NodeState, source: Endpoint, token: str) -> Identity:
     settings = state.settings
     if settings.authenticator is not None:
+        if token and not (settings.has_certificates or settings.network_is_encrypted or is_loopback(source.host)):
+            raise ForbiddenError(plaintext_refusal(has_tls=False))
         return settings.authenticator.identify(token, state.wall_ms)
-    if not settings.open_to_all and not _is_loopback(source.host):
+    if not settings.open_to_all and not is_loopback(source.host):
         raise ForbiddenError("this node accepts remote clients only if its security.authentication is configured")
     return ANYBODY
 
@@ -203,10 +216,3 @@ def revocations_digest(state: NodeState) -> str | None:
 def revoked() -> UnauthenticatedError:
     """Return the error for a revoked client."""
     return UnauthenticatedError("the access of this client was revoked; ask the operator of this node")
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host.partition("%")[0]).is_loopback
-    except ValueError:  # the simulator's hosts have names
-        return False

@@ -13,7 +13,6 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
-from mpreg_client.wire.instance_checks import is_reachable
 from mpreg_client.wire.services import CLUSTERS, ClustersCall
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import NodeStateChanged
@@ -162,7 +161,7 @@ class RegistrationHandoff(Feature, Scheduled):
         top = state.stack_of("global")
         hubs = [member for member in top.table.present() if member.tier != "cluster"] if top is not None else []
         near = (hub for hub in hubs if hub.region == me.region and not hub.draining and hub.id != me.id)
-        others = (hub.id for hub in near if is_reachable(instance, me.address.host, hub.address.host))
+        others = (hub.id for hub in near if self._takeover.reaches(instance, me, hub))
         return list(dict.fromkeys((*self._takeover.successors(instance, me), *others)))
 
     def _is_usable(self, hub: NodeId) -> bool:

@@ -376,9 +376,16 @@ KINDS: dict[str, Kind] = {
     ),
     "security_lost": Kind(
         "{why}",
-        "They were on the disks that are lost. Retired secrets and revoked callers are accepted again.",
+        "They were on the disks that are lost, and the backup lacks them. What they had ended is accepted again.",
         "Copy the current secrets from your secrets.yaml into the file of each node, and reload it. Make the other "
         "changes again with `mpreg security`.",
+        about="setting",
+    ),
+    "foreign_claim": Kind(
+        "{why}",
+        "That instance gets no requests at this address, or for this model. It could read those of the other service.",
+        "Give it an address or a model of its own, or deregister the other instance if that is gone. If the two are "
+        "meant to share it, register both as an operator. The finding ends ten minutes after the last refusal.",
         about="setting",
     ),
     "broken_strategy": Kind(

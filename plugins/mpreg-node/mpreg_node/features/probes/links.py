@@ -136,7 +136,7 @@ class LinkProbe:
 
     def watch(self, member: Member) -> None:
         """Measure the link to a member from the next round on. A failed member gives up its place."""
-        if member.id in self._watched:
+        if member.id in self._watched or not self._state.settings.sends_datagrams:
             return
         if len(self._watched) >= (WATCHED_BY_LEAF_MAX if self._state.settings.tier == "cluster" else WATCHED_MAX):
             failed = next((node for node, it in self._watched.items() if it.member.status == "failed"), None)

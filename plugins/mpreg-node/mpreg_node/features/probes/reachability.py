@@ -179,7 +179,8 @@ class Reachability(Timer):
             is_mutual, member = self._waiting.pop(path), self._member(path.node)
             needs_all_acks = is_mutual and path.lane == "datagram"
             is_known = path in self._open or path in self._broken or (path in self._proved_ns and not is_mutual)
-            if is_known or member is None or not member.address.port(path.plane):
+            is_unused = path.lane == "datagram" and not self._state.settings.sends_datagrams
+            if is_known or is_unused or member is None or not member.address.port(path.plane):
                 continue
             token = 2 * self._rng.getrandbits(30)
             test = self._open[path] = PathTest(token, _port(member, path.plane), now_ns, now_ns + STEP_NS)
@@ -273,7 +274,7 @@ class Reachability(Timer):
         state, ack = self._state, ProbeAck(probe.token)
         if state.sender_plane is not None:
             self._send(sender, state.sender_plane, "stream", ack)
-        elif (member := state.member(source)) is not None:
+        elif state.settings.sends_datagrams and (member := state.member(source)) is not None:
             self.links.on_datagram(source)
             self._send(_port(member, probe.plane), probe.plane, "datagram", ack)
         elif self._tool_tokens.get(probe.token, 0) > state.now_ns:

@@ -70,13 +70,18 @@ class HealthChecks:
         name, monitors = instance.id, self._monitors.setdefault(instance.id, {})
         checks = {it.id: it for it in own_checks(instance) if not it.id.startswith(INTERNAL)}
         for key, monitor in list(monitors.items()):
-            if key not in checks or checks[key].definition() != monitor.check:
+            if key not in checks or _as_polled(instance, checks[key]) != monitor.check:
                 self._stop(name, key)
         if instance.check:
-            self._start(name, Monitor(_as_check(instance), 0, CLUSTER_STATUSES.index(unrated(instance).status)))
+            self._start(
+                name,
+                Monitor(_as_polled(instance, _as_check(instance)), 0, CLUSTER_STATUSES.index(unrated(instance).status)),
+            )
         for key, it in checks.items():
             if key not in monitors:  # its first result counts at once
-                self._start(name, Monitor(it.definition(), it.successes_before_healthy, it.failures_before_unhealthy))
+                self._start(
+                    name, Monitor(_as_polled(instance, it), it.successes_before_healthy, it.failures_before_unhealthy)
+                )
             self._time_deregistration(name, it)
         if not monitors:
             del self._monitors[name]
@@ -229,6 +234,11 @@ class HealthChecks:
         if not output.startswith(EXPIRED):
             output = f"{EXPIRED} (last output before timeout follows): {output}" if output else EXPIRED
         self._record(name, monitor.check.id, "unhealthy", output)
+
+
+def _as_polled(instance: Cluster, check: HealthCheck) -> HealthCheck:
+    """A team's check must not follow a redirect to another team's application, which trusts the requests of nodes."""
+    return replace(check.definition(), stays_at_address=check.stays_at_address or bool(instance.registrant))
 
 
 def _as_check(instance: Cluster) -> HealthCheck:

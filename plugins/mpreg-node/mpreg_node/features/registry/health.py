@@ -68,6 +68,19 @@ def continuing(instance: Cluster, earlier: Cluster | None) -> Cluster:
     return replace(instance, checks=(*checks, *filter(None, [known.get(MAINTENANCE)])))
 
 
+def dated(instance: Cluster, earlier: Cluster | None, now_ms: int) -> Cluster:
+    """Return a team's registration with the time at which it last got a further endpoint or model."""
+    if instance.registrant is None:
+        return instance
+    if earlier is not None and earlier.registrant is not None and _claims(instance) <= _claims(earlier):
+        now_ms = earlier.registrant.since_ms
+    return replace(instance, registrant=replace(instance.registrant, since_ms=now_ms))
+
+
+def _claims(instance: Cluster) -> set[str]:
+    return {*instance.endpoints, *models_in(instance.tags)}
+
+
 def maintenance_of(instance: Cluster) -> str | None:
     """Return the reason for an instance's own maintenance, or None."""
     return next((it.notes for it in own_checks(instance) if it.id == MAINTENANCE), None)
@@ -89,8 +102,3 @@ def with_node_checks(instance: Cluster, checks: Iterable[HealthCheck]) -> Cluste
 def node_failed(node: NodeId) -> HealthCheck:
     """Return the check of the instances whose owner has failed."""
     return HealthCheck(id=NODE_FAILED, of_node=True, status="unhealthy", output=f"its node {node} has failed")
-
-
-def redacted(instance: Cluster) -> Cluster:
-    """Return an instance without what may hold credentials."""
-    return replace(instance, checks=tuple(it.redacted() for it in instance.checks)) if instance.checks else instance

@@ -23,6 +23,7 @@ from mpreg_core.units import ns
 from mpreg_node.features.registry.checks import HealthChecks
 from mpreg_node.features.registry.health import (
     continuing,
+    dated,
     own_checks,
     rated,
     unrated,
@@ -197,7 +198,7 @@ class RegistrationStore(Feature):
         rivals = self.rivals(instance)
         held, earlier = self._instances.get(instance.id), self.predecessor(instance, rivals)
         version = self._version_after(self.newest(instance.id), after)
-        kept = self._admit(continuing(instance, earlier), version)
+        kept = self._admit(dated(continuing(instance, earlier), earlier, self._state.wall_ms), version)
         for check in own_checks(instance):
             if check.status is not None:
                 self.checks.renew(kept.id, check.id)
@@ -265,7 +266,8 @@ class RegistrationStore(Feature):
 
     def set_tags(self, instance_id: ClusterId, tags: dict[str, str]) -> Cluster:
         """Replace the tags of an instance. Raises `NotFoundError`, `InvalidInputError`."""
-        return self._revise(replace(self.get(instance_id), tags=dict(tags)))
+        held = self.get(instance_id)
+        return self._revise(dated(replace(held, tags=dict(tags)), held, self._state.wall_ms))
 
     def _revise(self, changed: Cluster) -> Cluster:
         """Store a change as a new version, so that the home hub of a guest takes it, too."""
@@ -618,7 +620,7 @@ class RegistrationStore(Feature):
 def _id_conflict(held: Cluster, instance: Cluster, hub: NodeId) -> ConflictError:
     machine = " on another machine" if place(held) == place(instance) else ""
     message = (
-        f"instance id {instance.id!r} is taken by {place(held)}{machine}, got it from {place(instance)}; "
-        "choose another id, or deregister the other first"
+        f"instance id {instance.id!r} is taken by {place(held.redacted())}{machine}, got it from "
+        f"{place(instance.redacted())}; choose another id, or deregister the other first"
     )
     return ConflictError(message, where=f"hub {hub}")

@@ -23,7 +23,7 @@ from hashlib import blake2b
 
 from msgspec import Struct, msgpack, structs
 
-from mpreg_client.wire.instance_checks import is_reachable, place
+from mpreg_client.wire.instance_checks import place
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, PoolLeft
 from mpreg_core.contracts.members import Member
@@ -33,6 +33,7 @@ from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.names import Name
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.registry.directory import Directory
+from mpreg_node.features.registry.reach import is_reachable
 from mpreg_node.features.registry.registrations import (
     Deregistered,
     RegistrationStore,
@@ -145,9 +146,13 @@ class Takeover(Feature):
             since_ns = self._state.now_ns - MOVED_NS
             members += (it.member for it in stack.table if it.member.status == "left" and it.since_ns > since_ns)
         hubs = [it for it in members if it.tier != "cluster" and it.id != holder.id]
-        able = [it for it in hubs if not it.draining and is_reachable(instance, holder.address.host, it.address.host)]
+        able = [it for it in hubs if not it.draining and self.reaches(instance, holder, it)]
         ranked = sorted(able, key=lambda it: (it.region != holder.region, it.tier != holder.tier, _rank(instance, it)))
         return [hub.id for hub in ranked]
+
+    def reaches(self, instance: Cluster, holder: Member, other: Member) -> bool:
+        """True if another hub may call an instance in place of its holder."""
+        return is_reachable(instance, holder, other, network_is_encrypted=self._state.settings.network_is_encrypted)
 
     # what this hub replicates
 
@@ -236,7 +241,7 @@ class Takeover(Feature):
             instance.home or hub.id,
             is_present=_is_present(stack, hub.id),
             is_near=hub.region == me.region,
-            is_reachable=is_reachable(instance, hub.address.host, me.address.host),
+            is_reachable=self.reaches(instance, hub, me),
         )
 
     def _decode(self, stack: PoolStack, hub: NodeId, row: bytes) -> Cluster | None:
@@ -287,18 +292,14 @@ class Takeover(Feature):
 
     def _on_deregistered(self, hub: Member, name: ClusterId, gone: Deregistered) -> None:
         """Invalidate the earlier registrations of an application, which the hub that removed it may not have known."""
-        registrations, host = self._registrations, self._state.settings.address.host
+        registrations, me = self._registrations, self._state.own_record(self._state.upper)
         known = [(it.instance, it.home, it.version) for it in self._copies(name) if it.is_near and it.is_reachable]
         if name in registrations.held_keys():
             known.append(
                 (registrations.get(name), registrations.home_of(registrations.get(name)), registrations.versions[name])
             )
         for instance, home, version in known:
-            if (
-                version < gone.version
-                and place(instance) == gone.place
-                and is_reachable(instance, hub.address.host, host)
-            ):
+            if version < gone.version and place(instance) == gone.place and self.reaches(instance, hub, me):
                 registrations.add_tombstone(name, home, gone.version)
 
     def _on_copy(self, hub: Member, theirs: RemoteRegistration) -> None:

@@ -4,24 +4,18 @@ A name may stand for several nodes, as that of a headless service in Kubernetes 
 """
 
 from collections.abc import Iterable
-from ipaddress import ip_address
 
 from msgspec import structs
 
 from mpreg_core.contracts.members import Address
 from mpreg_core.limits import ADDRESSES_PER_NAME_MAX
-from mpreg_core.names import Endpoint, is_address
+from mpreg_core.names import Endpoint, is_address, is_loopback
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.actions import Resolve
 from mpreg_node.kernel.state import NodeState
 
 RESOLVE_NS = NS_PER_S
 """A node resolves the names again for each join attempt, but no more often than this."""
-
-
-def is_loopback(host: str) -> bool:
-    """True for `localhost` and loopback addresses."""
-    return ip_address(host.partition("%")[0]).is_loopback if is_address(host) else host == "localhost"
 
 
 class HostNames:
@@ -57,6 +51,11 @@ class HostNames:
     def hosts_of(self, host: str) -> tuple[str, ...]:
         """A host as it is configured, and its addresses."""
         return (host, *self._addresses.get(host, ()))
+
+    def leads_only_to(self, address: Address, nodes: Iterable[Address]) -> bool:
+        """True if a configured address is known to stand for some of these nodes, and for no other."""
+        hosts = {it.host for it in nodes if it.membership == address.membership}
+        return address.host in hosts or {*(self._addresses.get(address.host) or [address.host])} <= hosts
 
     def expand(self, configured: Iterable[Address]) -> tuple[Address, ...]:
         """Return the addresses to contact, without this node's own.

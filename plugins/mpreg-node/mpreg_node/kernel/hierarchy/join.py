@@ -18,11 +18,11 @@ from mpreg_core.contracts.events import JoinRefused, MemberChanged
 from mpreg_core.contracts.members import Address
 from mpreg_core.ids import NodeId, PoolId, is_pool_id
 from mpreg_core.limits import WIRE_VERSION
-from mpreg_core.names import Endpoint, tier_name
+from mpreg_core.names import Endpoint, is_loopback, tier_name
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.frames import Goodbye, Hello, NodeHere, Refused, Welcome, WhoIsThere
 from mpreg_node.kernel.hierarchy.admission import too_old
-from mpreg_node.kernel.hierarchy.host_names import HostNames, is_loopback
+from mpreg_node.kernel.hierarchy.host_names import HostNames
 from mpreg_node.kernel.hierarchy.known_hubs import KnownHubs
 from mpreg_node.kernel.hierarchy.overcommit import placement
 from mpreg_node.kernel.hierarchy.uplink import MOVING_NS, Uplink, serves

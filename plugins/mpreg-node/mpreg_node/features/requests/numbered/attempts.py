@@ -9,6 +9,7 @@ from msgspec import Struct, structs
 
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.selectors import Selector
+from mpreg_core.api.credentials import redacted_address
 from mpreg_core.ids import NodeId
 from mpreg_core.units import NEVER_NS
 from mpreg_node.features.requests.capacity.overload_counts import ShedOutcome
@@ -184,7 +185,8 @@ class NumberedAttempts:
 
     def count(self, listener: str, calls: Sequence[tuple[str, str, int, str, str]]) -> None:
         for service, code, latency_ns, hub, endpoint in calls:
-            key = self._picks.spelled(service), ("", listener), hub or self._state.id, endpoint, counted_code(code)
+            shown = redacted_address(endpoint)
+            key = self._picks.spelled(service), ("", listener), hub or self._state.id, shown, counted_code(code)
             count_call(self._state, key, 0, latency_ns)
 
     def count_shed(self, service: str, outcome: ShedOutcome) -> None:

@@ -160,8 +160,9 @@ class ProxiedCall(Carrier):
         if pick.endpoint:
             self.attempt.near.budget_ms = request.envelope.budget_ms
             self.ticket = Ticket(
-                pick.service, pick.key, pick.endpoint, parts.state.id, concurrency=pick.concurrency, proxy=pick.proxy
-            )
+                pick.service, pick.key, pick.endpoint, parts.state.id, concurrency=pick.concurrency, proxy=pick.proxy,
+                is_http_only=pick.is_http_only,
+            )  # fmt: skip
             self._settle(self.ticket)
         elif self.resumed is not None:
             self._reach(self.resumed.ticket, self.resumed.instance)

@@ -69,7 +69,8 @@ class Ticket(Struct, frozen=True, array_like=True):
 
     `hub_host` and `networks` are that hub's address and `hubs.application_networks`. `concurrency` and `streams` are
     the instance's limits, or 0. `rtt_ms` is the round trip to that hub, or 0 if it is not known. `proxy` is as the
-    instance has registered it. The other fields are for the nodes.
+    instance has registered it. One that `is_http_only` lacks the tag `raw-tunnels`: an authenticated caller must not
+    send it bytes that the proxy has not read. The other fields are for the nodes.
     """
 
     service: str
@@ -88,6 +89,7 @@ class Ticket(Struct, frozen=True, array_like=True):
     lending: Lending = ""
     is_observed: bool = False  # the balancer of a hub with a lease wants the latency and the result
     proxy: ProxyOptions | None = None
+    is_http_only: bool = False
 
 
 class NoRoom(Struct, frozen=True, array_like=True):

@@ -5,7 +5,7 @@ from typing import NamedTuple
 from msgspec import structs
 
 from mpreg_client.wire.frames import RequestEnvelope
-from mpreg_core.api.clusters import ProxyOptions
+from mpreg_core.api.clusters import RAW_TUNNELS, ProxyOptions
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.capacity.search import Search
 from mpreg_node.features.requests.health.breakers import Backend
@@ -34,7 +34,7 @@ class Pick(NamedTuple):
     endpoint has registered, or 0. A backend that `is_last_resort` is degraded or ejected. One that `is_abroad` is in
     another region. If it `needs_lease`, other nodes must not fetch picks in advance: the endpoint has a limit of
     `streams`, the balancer chooses for each request, or a slow call has found no room nearby. `proxy` is as the
-    endpoint has registered it.
+    endpoint has registered it, and `is_http_only` as in `Ticket`.
     """
 
     service: str
@@ -49,6 +49,7 @@ class Pick(NamedTuple):
     streams: int = 0
     needs_lease: bool = False
     proxy: ProxyOptions | None = None
+    is_http_only: bool = False
 
 
 class Picks:
@@ -71,7 +72,7 @@ class Picks:
         if local is not None:
             return Pick(
                 flow.service, local.key, is_tracked, local.endpoint, "", None, local.concurrency, is_last, False,
-                local.streams, is_custom or local.streams > 0, local.proxy,
+                local.streams, is_custom or local.streams > 0, local.proxy, local.tags.get(RAW_TUNNELS) != "true",
             )  # fmt: skip
         hop = next_hop(self._state, flow, candidate, frozenset(request.path + request.search.tried))
         if isinstance(hop, str):
@@ -121,6 +122,7 @@ class Picks:
         return Ticket(
             pick.service, pick.key, pick.endpoint, it.id, it.address.host, it.application_networks,
             concurrency=pick.concurrency, streams=pick.streams, rtt_ms=rtt_ms, proxy=pick.proxy,
+            is_http_only=pick.is_http_only,
         )  # fmt: skip
 
     def passed(self, ticket: Ticket, pick: Pick) -> Ticket:

@@ -7,6 +7,7 @@ from typing import Literal
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.selectors import Selector
+from mpreg_core.api.credentials import redacted_address
 from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.events import NodeStateChanged
 from mpreg_core.units import NS_PER_MS
@@ -143,7 +144,7 @@ class Proxies(Feature):
             if len(self._routed) >= ROUTED_MAX:
                 self._routed.clear()
             self._routed.add(service)
-        hub, endpoint = (self._state.id, "") if ticket is None else (ticket.hub, ticket.endpoint)
+        hub, endpoint = (self._state.id, "") if ticket is None else (ticket.hub, redacted_address(ticket.endpoint))
         key = service, ("", call.listener), hub, endpoint, code and counted_code(code)
         count_call(self._state, key, 0, (call.answered_ns or self._state.now_ns) - call.request.started_ns)
 
