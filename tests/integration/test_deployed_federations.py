@@ -1,54 +1,23 @@
 """The Kubernetes and Compose files of `contrib/deploy`, run as processes in network namespaces. Names resolve late."""
 
-import http.client
 import json
-import shutil
 
 import pytest
-import yaml
-from manifests import DEPLOY, kustomized, pods
-from namespaces import inside
-from network_hosts import ip, network_of
+import shipped
+from network_hosts import ApiInside, ip, network_of
 
 pytestmark = [pytest.mark.integration, pytest.mark.namespaces, pytest.mark.slow, pytest.mark.timeout(240)]
 
-SECRETS = {"GOSSIP_KEY": "a" * 43 + "=", "JWT_SECRET_KEY": "s" * 32}
 WITHIN_S = 60
 
 
-class Api:
-    """A node's HTTP API, from inside its namespace."""
-
-    def __init__(self, namespace, token):
-        self._namespace, self._headers = namespace, {"authorization": f"Bearer {token}"}
-
-    def call(self, method, path, body=None):
-        connection = http.client.HTTPConnection("127.0.0.1", 8080, timeout=15)
-        try:
-            with inside(self._namespace):
-                connection.connect()
-            headers = self._headers | {"content-type": "application/json"}
-            connection.request(method, path, None if body is None else json.dumps(body), headers)
-            response = connection.getresponse()
-            return response.status, json.load(response)
-        except http.client.HTTPException as error:
-            raise ConnectionError(str(error)) from error
-        finally:
-            connection.close()
-
-    def close(self):
-        """No connection is kept."""
-
-
 class Deployment:
-    """Containers that share a configuration file. Each has a host and a volume of its own."""
+    """Containers, each with a host of its own."""
 
-    def __init__(self, tools, hosts, directory, file):
-        self._tools, self._hosts, self._directory, self._file = tools, hosts, directory, file
+    def __init__(self, tools, hosts):
+        self._tools, self._hosts, self._token = tools, hosts, ""
         self.nodes = {}
         self.addresses = {name: hosts.address(name) for name in hosts.of}
-        _, token, _ = tools.mpreg("token", "issue", "--role", "admin", "--config", file, env=SECRETS)
-        self._token = token.strip()
         for namespace in hosts.of.values():  # an unknown name fails immediately
             (hosts.files / namespace / "resolv.conf").write_text("nameserver 127.0.0.1\noptions timeout:1 attempts:1\n")
             (hosts.files / namespace / "host.conf").write_text("multi on\n")
@@ -58,12 +27,11 @@ class Deployment:
         lines = [f"{self.addresses[name]} {each}\n" for name, names in records.items() for each in names]
         (self._hosts.files / self._hosts.of[host] / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
 
-    def start(self, name, env):
-        namespace, volume = self._hosts.of[name], {"MPREG_NODE__DATA_DIR": str(self._directory / f"{name}-volume")}
-        how = {"namespace": namespace, "api": Api(namespace, self._token), "env": env | SECRETS | volume}
-        node = self.nodes[name] = self._tools.node(self._directory, {"node": {"id": name}}, **how)
-        shutil.copy(self._file, node.file)
-        node.start()
+    def start(self, node):
+        self._token = self._token or shipped.token_for(node, "admin")
+        namespace = self._hosts.of[node.id]
+        api = ApiInside(namespace, token=self._token)
+        self.nodes[node.id] = shipped.start(self._tools, node, namespace=namespace, api=api)
 
     def kill_and_renumber(self):
         """Kill all containers, and give each host another address."""
@@ -91,21 +59,18 @@ class Deployment:
 
 @pytest.mark.parametrize("global_hubs", [3, 2])
 def test_the_pods_form_one_federation(tools, tmp_path, global_hubs):
-    shutil.copytree(DEPLOY / "kubernetes", tmp_path / "kubernetes")
-    overlay = tmp_path / "kubernetes" / "global" / "kustomization.yaml"
-    overlay.write_text(overlay.read_text().replace("count: 3", f"count: {global_hubs}"))
-    all_pods = pods(kustomized(tmp_path / "kubernetes"))
+    all_pods = shipped.pods_with(tmp_path, global_hubs)
     tops = [pod.name for pod in all_pods if pod.name.startswith("global-")]
     assert len(tops) == global_hubs
     with network_of([pod.name for pod in all_pods]) as hosts:
-        deployment = Deployment(tools, hosts, tmp_path, DEPLOY / "kubernetes" / "hub.yaml")
+        deployment = Deployment(tools, hosts)
         for pod in all_pods:
             deployment.resolve(pod.name, {pod.name: [pod.name, *pod.names]})  # at first, each finds only itself
-            deployment.start(pod.name, pod.env(deployment.addresses[pod.name]))
+            deployment.start(shipped.scheduled(tmp_path, pod, deployment.addresses[pod.name]))
         deployment.until_all("/livez")
         for top in (deployment.nodes[name] for name in tops):
             assert f"1 of the {global_hubs} global hubs" in json.dumps(top.ask("GET", "/health")[1])
-            assert top.get("/api/consensus/status")["pools"][0]["voters"] == []
+            assert "has no stored revocations" in top.ask("GET", "/api/consensus/status")[1]["error"]["message"]
 
         for pod in all_pods:
             deployment.resolve(pod.name, {each.name: each.names for each in all_pods})
@@ -119,7 +84,7 @@ def test_the_pods_form_one_federation(tools, tmp_path, global_hubs):
         if global_hubs == 3:  # all pods are rescheduled, with their volumes
             deployment.kill_and_renumber()
             for pod in all_pods:
-                deployment.start(pod.name, pod.env(deployment.addresses[pod.name]))
+                deployment.start(shipped.scheduled(tmp_path, pod, deployment.addresses[pod.name]))
             deployment.until_all("/livez")  # their names still have the old addresses
             for pod in all_pods:
                 deployment.resolve(pod.name, {each.name: each.names for each in all_pods})
@@ -128,12 +93,12 @@ def test_the_pods_form_one_federation(tools, tmp_path, global_hubs):
 
 
 def test_the_containers_form_one_federation(tools, tmp_path):
-    services = yaml.safe_load((DEPLOY / "container" / "compose.yaml").read_text())["services"]
+    services = {node.id: node for node in shipped.containers(tmp_path)}
     with network_of(list(services)) as hosts:
-        deployment = Deployment(tools, hosts, tmp_path, DEPLOY / "container" / "hub.yaml")
+        deployment = Deployment(tools, hosts)
         for name, service in services.items():
-            deployment.resolve(name, {name: [service["hostname"]]})
-            deployment.start(name, service["environment"])
+            deployment.resolve(name, {name: service.names})
+            deployment.start(service)
         deployment.until_all("/livez")
         assert not deployment.nodes["regional-hub"].answers("/readyz")
 

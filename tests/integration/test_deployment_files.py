@@ -1,11 +1,10 @@
 """The files in `contrib/deploy` are what their own programs accept, and start nodes that find each other.
 
 A test is skipped if the program is not installed. On Debian: `apt install haproxy logrotate ansible-lint systemd`.
-Terraform is only asked for what it does without the provider of a cloud.
+`test_no_leaks.py` runs the nodes of each deployment.
 """
 
 import json
-import os
 import re
 import shlex
 import shutil
@@ -14,15 +13,15 @@ import sys
 from pathlib import Path
 
 import pytest
+import shipped
 import yaml
-from manifests import kustomized, pods
+from manifests import DEPLOY, kustomized, pods
+from shipped import SECRETS, run
 
 from mpreg_node import load_config
 
 pytestmark = pytest.mark.integration
 
-DEPLOY = Path(__file__).resolve().parents[2] / "contrib" / "deploy"
-SECRETS = {"GOSSIP_KEY": "a" * 43 + "=", "JWT_SECRET_KEY": "s" * 32}
 UNIT = DEPLOY / "systemd" / "mpreg@.service"
 
 LINTED = {
@@ -34,16 +33,6 @@ LINTED = {
     "kubernetes": ("kubectl", "kustomize", "kubernetes"),
     "terraform": ("terraform", "fmt", "-check", "-recursive", "terraform"),
 }
-
-
-def run(*command, **env):
-    """What a program prints. Skips the test if the program is not installed."""
-    if shutil.which(command[0]) is None:
-        pytest.skip(f"{command[0]} is not installed")
-    own = os.environ | SECRETS | env
-    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=DEPLOY, env=own)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 @pytest.mark.slow
@@ -89,6 +78,7 @@ def parents(nodes):
 @pytest.mark.slow
 def test_the_containers_are_three_tiers():
     services = yaml.safe_load((DEPLOY / "container" / "compose.yaml").read_text())["services"]
+    del services["certificates"]
     nodes = {name: (DEPLOY / "container" / "hub.yaml", service["environment"]) for name, service in services.items()}
     assert parents(nodes) == {
         "global-hub": None, "regional-hub": "global-hub", "local-hub-1": "regional-hub", "local-hub-2": "regional-hub",
@@ -135,47 +125,33 @@ def test_ansible_refuses_a_wrong_configuration_before_it_writes_the_file(tmp_pat
 @pytest.mark.timeout(240)
 def test_ansible_merges_settings_and_restarts_a_node_only_for_a_change_that_needs_it(tmp_path, tools):
     """The role's tasks that need no root, with the variables of the inventory. A file stands for the restart."""
-    host, role, ports = "regional-hub-us-east", tmp_path / "roles" / "mpreg", tools.free_ports()
-    shutil.copytree(DEPLOY / "ansible" / "roles" / "mpreg", role)
-    text = (role / "tasks" / "main.yml").read_text().replace("/etc/mpreg", str(tmp_path))
-    tasks = yaml.safe_load(text.replace("/opt/mpreg/bin/mpreg", f"{sys.executable} -m mpreg_cli"))
-    files = [task for task in tasks if "ansible.builtin.template" in task]
-    for task in files:
-        del task["ansible.builtin.template"]["owner"], task["ansible.builtin.template"]["group"]
-    restart = {"name": "Restart the node", "ansible.builtin.command": f"touch {tmp_path}/restarted"}
-    (role / "handlers" / "main.yml").write_text(json.dumps([restart]))
-    play = {"hosts": host, "connection": "local", "gather_facts": False, "roles": ["mpreg"]}
-    (tmp_path / "play.yml").write_text(json.dumps([play]))
+    host, ports, tasks = "regional-hub-us-east", tools.free_ports(), shipped.ansible_role(tmp_path)
     parent, secret = tools.peer_of(tools.free_ports()), "x7Kq9$a3f A8(bZ1;cD5e'G2hJ6kL0mN4pR"  # a shell reads its file
     settings = {
-        "node": {"data_dir": str(tmp_path / "data")},
         "security": {"authentication": {"token_expiry": 600}},
         "monitoring": {"metrics_port": ports.pop("metrics_port")},
         "network": {"listen_host": "127.0.0.1", **ports},
     }
 
     def restarts(chosen, **more):
-        (role / "tasks" / "main.yml").write_text(json.dumps(chosen))
         (tmp_path / "restarted").unlink(missing_ok=True)
-        variables = {"mpreg_settings": settings | more, "ansible_python_interpreter": sys.executable}
+        variables = {"mpreg_settings": settings | more}
         variables["mpreg_jwt_secret_key"] = secret
         variables["mpreg_peers"] = {"global-hub-001": parent}
-        words = "--inventory", "ansible/inventory.yml", "--extra-vars", json.dumps(variables), tmp_path / "play.yml"
-        run("ansible-playbook", *words, ANSIBLE_HOME=str(tmp_path), ANSIBLE_PIPELINING="1")
+        shipped.play(tmp_path, chosen, "ansible/inventory.yml", "--limit", host, **variables)
         return (tmp_path / "restarted").exists()
 
-    restarts(files)
-    lines = [line for line in (tmp_path / f"{host}.env").read_text().splitlines() if "=" in line]
-    env = SECRETS | {"JWT_SECRET_KEY": secret} | dict(line.split("=", 1) for line in lines)
-    config = load_config(tmp_path / "production.yaml", env=env)
+    restarts(tasks[:-1])
+    played = shipped.played(tmp_path, host)
+    played.env["JWT_SECRET_KEY"] = secret
+    config = load_config(played.file, env=played.env)
     assert (config.node.hub_tier, config.node.parent_hub) == ("regional", "global-hub-001")
     assert (config.security.authentication.method, config.security.authentication.token_expiry) == ("jwt", 600)
 
-    node = tools.node(tmp_path, {"node": {"id": host}}, ports=ports, env=env | {"MPREG_NODE_ID": host})
-    node.file.unlink()
-    node.file.symlink_to(tmp_path / "production.yaml")
-    tools.until(node.start().answers, 30, "the node serves")
-    update = [task for task in tasks if task["name"] in ("Write the configuration", "Reload the configuration")]
+    del played.env["MPREG_PARENT_HUB"]  # a new node takes no token until it has met that hub
+    node = shipped.start(tools, played, ports=ports)
+    tools.until(node.answers, 30, "the node serves")
+    update = tasks[-2:]
     assert not restarts(update, gossip={"fanout": 5})
     assert "gossip.fanout" in node.log()
     assert restarts(update, consensus={"threshold": 0.9})
@@ -188,7 +164,7 @@ def test_terraform_has_cloud_init_start_a_node_with_a_configuration_that_it_take
         shutil.copytree(DEPLOY / folder, tmp_path / folder, ignore=shutil.ignore_patterns(".terraform*", "*.tfstate*"))
     made = {
         "id": "local-hub-1", "tier": "local", "region": "eu", "address": "10.0.1.12",
-        "parent": {"regional-hub": "10.0.1.11"}, "secrets": SECRETS,
+        "parent": {"regional-hub": "10.0.1.11"}, "secrets": SECRETS, "tls": dict.fromkeys(("ca", "cert", "key"), "PEM"),
     }  # fmt: skip
     (tmp_path / "terraform" / "node" / "terraform.tfvars.json").write_text(json.dumps(made))
     terraform = ("terraform", f"-chdir={tmp_path}/terraform/node")
@@ -203,3 +179,6 @@ def test_terraform_has_cloud_init_start_a_node_with_a_configuration_that_it_take
         "local", "regional-hub", "10.0.1.12",
     )  # fmt: skip
     assert config.peer("regional-hub").host == "10.0.1.11"
+    assert {file["path"] for file in machine["write_files"] if file["permissions"] == "0600"} == {
+        "/etc/mpreg/secrets", config.security.key_file,
+    }  # fmt: skip

@@ -25,10 +25,10 @@ class Pod(NamedTuple):
     spec: dict
     names: list[str]
 
-    def env(self, address):
-        """Its variables if it has this address, without the secrets."""
-        fields = {"metadata.name": self.name, "status.podIP": address}
-        (container,) = self.spec["containers"]
+    def env(self, address, container=None):
+        """The variables of its node, or of another container, if it has this address. They lack the secrets."""
+        fields = {"metadata.name": self.name, "metadata.namespace": "default", "status.podIP": address}
+        container = container or self.spec["containers"][0]
         return {
             each["name"]: each["value"] if "value" in each else fields[each["valueFrom"]["fieldRef"]["fieldPath"]]
             for each in container["env"]

@@ -4,6 +4,7 @@
 #     make build                       # in a clone of the repository
 #     ansible-playbook --inventory inventory.yml site.yml
 #
+# The first run creates a CA in `ca`, for which this machine needs the command `mpreg`. Give programs ca/ca.pem.
 # Run it again to change the configuration, or to install another version.
 - name: Nodes of the federation
   hosts: mpreg

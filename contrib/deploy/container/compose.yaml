@@ -2,12 +2,15 @@
 #
 #     export GOSSIP_KEY=$(openssl rand -base64 32) JWT_SECRET_KEY=$(openssl rand -base64 32)
 #     docker compose --file contrib/deploy/container/compose.yaml up --detach
+#     docker compose --file contrib/deploy/container/compose.yaml cp certificates:/ca/ca.pem .
+#     export MPREG_CA_FILE=ca.pem MPREG_API=https://localhost:8080 MPREG_HUBS=127.0.0.1:8084
 #
-# The id of each node is its host name, so the nodes find each other by name. A program connects to 127.0.0.1:8084.
+# The id of each node is its host name, so the nodes find each other by name. All ports use TLS.
 name: mpreg
 
 x-hub: &hub
   image: mpreg
+  depends_on: {certificates: {condition: service_completed_successfully}}
   restart: on-failure
   stop_grace_period: 45s
   read_only: true
@@ -24,12 +27,40 @@ configs:
     file: hub.yaml
 
 volumes:
+  ca:
   global-hub:
   regional-hub:
   local-hub-1:
   local-hub-2:
 
 services:
+  # It runs before the hubs, and gives each new one a certificate. No hub sees the key of the CA.
+  certificates:
+    image: mpreg
+    user: "0"
+    network_mode: none
+    healthcheck: {disable: true}
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        test -f /ca/ca.pem || mpreg tls ca create --federation planet --dir /ca
+        for volume in /hubs/*; do
+          hub=$${volume##*/} tls=$$volume/tls
+          test -f $$tls/node.pem && continue
+          rm -rf $$tls
+          mpreg tls cert create --node $$hub --hub-tier $${hub%%-*} --host 127.0.0.1 --days 3650 --dir /ca --out $$tls
+          cp /ca/ca.pem $$tls
+          chown -R 900 $$volume
+          mv $$tls/$$hub.key $$tls/node.key
+          mv $$tls/$$hub.pem $$tls/node.pem
+        done
+    volumes:
+      - ca:/ca
+      - global-hub:/hubs/global-hub
+      - regional-hub:/hubs/regional-hub
+      - local-hub-1:/hubs/local-hub-1
+      - local-hub-2:/hubs/local-hub-2
+
   global-hub:
     <<: *hub
     hostname: global-hub

@@ -11,6 +11,10 @@ network:
 
 security:
   gossip_keys: ["${GOSSIP_KEY}"]
+  tls_enabled: true
+  cert_file: /var/lib/mpreg/tls/node.pem
+  key_file: /var/lib/mpreg/tls/node.key
+  ca_file: /var/lib/mpreg/tls/ca.pem
   authentication:
     method: jwt
     secret_key: "${JWT_SECRET_KEY}"

@@ -13,6 +13,10 @@ network:
 
 security:
   gossip_keys: ["${GOSSIP_KEY}"]
+  tls_enabled: true
+  cert_file: /run/tls/node.pem
+  key_file: /run/tls/node.key
+  ca_file: /run/tls/ca.pem
   authentication:
     method: jwt
     secret_key: "${JWT_SECRET_KEY}"

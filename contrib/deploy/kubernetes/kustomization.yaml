@@ -2,8 +2,11 @@
 #
 #     kubectl create secret generic mpreg --from-literal=GOSSIP_KEY="$(openssl rand -base64 32)" \
 #         --from-literal=JWT_SECRET_KEY="$(openssl rand -base64 32)"
+#     mpreg tls ca create --federation planet --dir ca
+#     kubectl create secret generic mpreg-ca --from-file=ca
 #     kubectl apply --kustomize contrib/deploy/kubernetes
 #
+# All ports use TLS. Give programs ca/ca.pem as MPREG_CA_FILE, and keep ca/ca.key secret.
 # Put your image into `images`. `network-policy.yaml` in the parent directory restricts access to the pods.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -1,5 +1,5 @@
 # `mpreg init` writes this file with your hubs, in federation/operator. Otherwise, correct the URLs, and create a client
-# certificate with the role `viewer`. Without HTTPS, write http, and replace each tls_config by a token of that role:
+# certificate with the role `viewer`. Or keep only `ca_file` in tls_config, and add a token of that role beside each:
 # authorization: {credentials_file: /etc/prometheus/mpreg-token}
 # Prometheus needs these files beside this one: alerts.yml, ca.pem, prometheus.pem and prometheus.key.
 global:

@@ -3,7 +3,8 @@
 #   export HCLOUD_TOKEN=...
 #   terraform init && terraform apply -var ssh_key=NAME -var package=git+URL-OF-MPREG
 #
-# The state of Terraform has the two secrets of the federation. So keep the state where only operators can read it.
+# The state of Terraform has the secrets and the CA of the federation. So keep the state where only operators can read it.
+# Give programs the output of `terraform output -raw ca` as MPREG_CA_FILE.
 terraform {
   required_version = ">= 1.5"
   required_providers {
@@ -48,6 +49,11 @@ resource "random_bytes" "secret" {
   length   = 32
 }
 
+module "certificates" {
+  source = "./certificates"
+  nodes  = local.hubs
+}
+
 module "node" {
   source   = "./node"
   for_each = local.hubs
@@ -59,6 +65,7 @@ module "node" {
   parent  = each.key == local.top ? {} : { (local.top) = local.hubs[local.top].address }
   package = var.package
   secrets = { for name, made in random_bytes.secret : name => made.base64 }
+  tls     = module.certificates.nodes[each.key]
 }
 
 resource "hcloud_network" "hubs" {
@@ -109,4 +116,9 @@ resource "hcloud_server" "hub" {
 output "hubs" {
   description = "The public address of each hub, for SSH."
   value       = { for name, server in hcloud_server.hub : name => server.ipv4_address }
+}
+
+output "ca" {
+  description = "The certificate of the federation's CA."
+  value       = module.certificates.ca
 }

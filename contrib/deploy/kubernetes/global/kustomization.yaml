@@ -14,6 +14,9 @@ patches:
         path: /spec/template/spec/containers/0/env/-
         value: {name: MPREG_HUB_TIER, value: global}
       - op: add
+        path: /spec/template/spec/initContainers/0/env/-
+        value: {name: TIER, value: global}
+      - op: add
         path: /spec/template/spec/containers/0/env/-
         value: {name: MPREG_FEDERATION__SEEDS, value: "mpreg-global:8082"}
       - op: add

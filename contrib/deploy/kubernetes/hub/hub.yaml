@@ -25,6 +25,38 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {app.kubernetes.io/name: mpreg}
+      initContainers:
+        # Each pod gets a certificate for its name and its address. Only this container sees the key of the CA.
+        - name: certificate
+          image: mpreg
+          command: [sh, -ec]
+          args:
+            - |
+              rm -rf /scratch/* && cp -L /ca/* /scratch
+              mpreg tls cert create --node $POD --hub-tier $TIER --days 3650 --dir /scratch --out /scratch/out \
+                --host $ADDRESS --host $POD.mpreg --host mpreg-clients --host mpreg-clients.$NAMESPACE.svc
+              cp /scratch/out/$POD.pem /run/tls/node.pem
+              cp /scratch/out/$POD.key /run/tls/node.key
+              cp /ca/ca.pem /run/tls/ca.pem
+              rm -rf /scratch/*
+          env:
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: ADDRESS
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 256Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: ca, mountPath: /ca}
+            - {name: scratch, mountPath: /scratch}
+            - {name: tls, mountPath: /run/tls}
       containers:
         - name: mpreg
           image: mpreg
@@ -64,9 +96,16 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/mpreg}
             - {name: config, mountPath: /etc/mpreg}
+            - {name: tls, mountPath: /run/tls, readOnly: true}
       volumes:
         - name: config
           configMap: {name: mpreg}
+        - name: ca
+          secret: {secretName: mpreg-ca}
+        - name: scratch
+          emptyDir: {medium: Memory}
+        - name: tls
+          emptyDir: {medium: Memory}
   volumeClaimTemplates:
     - metadata:
         name: data

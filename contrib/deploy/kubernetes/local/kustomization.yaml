@@ -14,5 +14,8 @@ patches:
         path: /spec/template/spec/containers/0/env/-
         value: {name: MPREG_HUB_TIER, value: local}
       - op: add
+        path: /spec/template/spec/initContainers/0/env/-
+        value: {name: TIER, value: local}
+      - op: add
         path: /spec/template/spec/containers/0/env/-
         value: {name: MPREG_PARENT_HUB, value: regional-hub-0}

@@ -14,5 +14,8 @@ patches:
         path: /spec/template/spec/containers/0/env/-
         value: {name: MPREG_HUB_TIER, value: regional}
       - op: add
+        path: /spec/template/spec/initContainers/0/env/-
+        value: {name: TIER, value: regional}
+      - op: add
         path: /spec/template/spec/containers/0/env/-
         value: {name: MPREG_PARENT_HUB, value: global-hub-0}

@@ -34,12 +34,22 @@ variable "secrets" {
   sensitive   = true
 }
 
+variable "tls" {
+  description = "The CA's certificate, and the node's certificate and key, as PEM. The module `certificates` makes them."
+  type        = object({ ca = string, cert = string, key = string })
+  sensitive   = true
+}
+
 locals {
   configuration = {
     node       = { data_dir = "/var/lib/mpreg" }
     federation = { name = "planet", peers = var.parent }
     security = {
       gossip_keys    = ["$${GOSSIP_KEY}"]
+      tls_enabled    = true
+      cert_file      = "/etc/mpreg/tls/node.pem"
+      key_file       = "/etc/mpreg/tls/node.key"
+      ca_file        = "/etc/mpreg/tls/ca.pem"
       authentication = { method = "jwt", secret_key = "$${JWT_SECRET_KEY}" }
     }
   }
@@ -53,6 +63,9 @@ locals {
     "/etc/mpreg/production.yaml"         = yamlencode(local.configuration)
     "/etc/mpreg/${var.id}.env"           = join("", [for name, value in local.environment : "${name}=${value}\n"])
     "/etc/mpreg/secrets"                 = join("", [for name, value in var.secrets : "${name}=${value}\n"])
+    "/etc/mpreg/tls/ca.pem"              = var.tls.ca
+    "/etc/mpreg/tls/node.pem"            = var.tls.cert
+    "/etc/mpreg/tls/node.key"            = var.tls.key
     "/etc/systemd/system/mpreg@.service" = file("${path.module}/../../systemd/mpreg@.service")
   }
 }
@@ -66,9 +79,10 @@ output "user_data" {
     write_files = [for path, content in local.files : {
       path        = path
       content     = content
-      permissions = path == "/etc/mpreg/secrets" ? "0600" : "0644"
+      permissions = contains(["/etc/mpreg/secrets", "/etc/mpreg/tls/node.key"], path) ? "0600" : "0644"
     }]
     runcmd = [
+      "chown -R mpreg /etc/mpreg/tls",
       "python3 -m venv /opt/mpreg",
       "/opt/mpreg/bin/pip install ${var.package}",
       "systemctl enable --now mpreg@${var.id}",

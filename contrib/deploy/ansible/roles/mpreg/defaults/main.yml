@@ -15,3 +15,9 @@ mpreg_settings: {}
 mpreg_packages: "{{ playbook_dir }}/../../../dist"
 # The host's Python for /opt/mpreg, 3.14 or newer. An environment of an older one is replaced.
 mpreg_python: python3
+# The directory of the federation's CA on this machine. The first run creates it. Keep it, and keep it secret.
+mpreg_ca_dir: "{{ playbook_dir }}/ca"
+# The command line on this machine, which signs the certificates.
+mpreg_command: mpreg
+# The names and addresses by which callers of HTTPS reach the node, beside its id and localhost.
+mpreg_certificate_hosts: ["{{ ansible_host | default(inventory_hostname) }}"]

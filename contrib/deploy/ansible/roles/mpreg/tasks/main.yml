@@ -75,6 +75,10 @@
   when: mpreg_copied is changed or mpreg_environment_check.rc != 0 # noqa: no-handler
   changed_when: true
 
+- name: Give the node a certificate
+  ansible.builtin.import_tasks: certificate.yml
+  when: mpreg_config.security.cert_file is undefined
+
 - name: Write the secrets
   ansible.builtin.template:
     src: secrets.j2
@@ -129,7 +133,7 @@
     cmd: >-
       set -a && . /etc/mpreg/secrets && . /etc/mpreg/{{ mpreg_node_id }}.env && MPREG_NODE_ID={{ mpreg_node_id }} &&
       MPREG_TOKEN=$(/opt/mpreg/bin/mpreg token issue --role admin --config /etc/mpreg/production.yaml) &&
-      /opt/mpreg/bin/mpreg reload --api '{{ mpreg_api }}' --output json
+      MPREG_CA_FILE='{{ mpreg_config.security.ca_file }}' /opt/mpreg/bin/mpreg reload --api '{{ mpreg_api }}' --output json
   register: mpreg_reloaded
   failed_when: false
   changed_when: >-
