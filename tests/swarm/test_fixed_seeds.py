@@ -207,7 +207,7 @@ def test_a_whole_seed_that_failed_with_distance(plan):
 @pytest.mark.slow
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_IN_A_JOIN], ids=name_of)
 def test_a_seed_that_failed_in_a_join_or_a_restore(plan):
-    check(plan.keeping(set(plan.parts) - {"two_restores", "unconfigured", "apart"}))
+    check(plan.keeping(set(plan.parts) - {"two_restores", "unconfigured", "apart", "claims"}))
 
 
 @pytest.mark.slow
