@@ -7,7 +7,7 @@ from swarm.command import replay_command
 from swarm.plan import DISTANCE, draw
 from swarm.run import Run
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = pytest.mark.timeout(900)  # the longest seeds need about 300 s when four workers share two cores
 
 FIXED = (21, 20, *range(22, 36))  # `make test` runs the first, which is quick
 
