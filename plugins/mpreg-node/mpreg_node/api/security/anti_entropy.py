@@ -16,7 +16,7 @@ from mpreg_node.api.security.roster import CALLS_MAX, known_node
 from mpreg_node.api.security.tunnel import Peer, Tunnel
 from mpreg_node.kernel.hierarchy.host_names import HostNames
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.security.record import SecurityRecord
+from mpreg_node.security.record import EMPTY, SecurityRecord
 
 RETRY_S = Backoff(0.1, 10.0)
 
@@ -66,7 +66,7 @@ class AntiEntropy:
         if not self._replica.is_known:
             raise NotFoundError(f"{self._state.id} has not fetched the security settings yet")
         ours = self._replica.record_for(peer, member.tier if member is not None else "")
-        if member is not None and ours == call.record:
+        if member is not None and ours == call.record != EMPTY:  # without a record, no review would prune `_synced`
             self._synced[member.id], ours = (member.started_ms, self._replica.version), SecurityRecord()
         await self._replica.settle()
         return ours
