@@ -146,6 +146,10 @@ def forgets_who_passed(self, through, came):
     return []
 
 
+def asks_only_once(self, *_):
+    return not self._replica.is_known
+
+
 def stays_counted(self, waiter, remove=ServiceQueue.remove):
     remove(self, waiter)
     waiter.wait.limiters[0].waiting += 1
@@ -192,7 +196,7 @@ PLANTED = {
     "stale watch": (PrefixView, "of", lambda *_: PrefixView(), *LOST_GRANTS),
     "uncounted departure": (ServiceQueue, "remove", stays_counted, "scaling", (("scaling",),)),
     "no parking": (ParkedRequests, "park", lambda *_: None, "scaling", (("scaling",),)),
-    "no anti-entropy": (AntiEntropy, "review", lambda *_: None, "security", (("security",), "crash", "partition")),
+    "no anti-entropy": (AntiEntropy, "_is_behind", asks_only_once, "security", (("security",), "crash", "partition")),
     "silent doctor": (Findings, "known", lambda self: [], "doctor", ((), "crash")),
 }
 
