@@ -37,6 +37,7 @@ async def federation(node):
             for name, tier, region, above in TREE:
                 hubs[name] = node(name, tier, region, hubs.get(above), security=security(ROLES))
                 hubs[name].api = await stack.enter_async_context(hubs[name])
+            await until(lambda: not any(it.api.feature("security").lacks_revocations for it in hubs.values()), 30)
             yield hubs, connect
 
 
